@@ -247,7 +247,8 @@ impl Command {
         if !matches!(cdb[0], INQUIRY | REPORT_LUNS | REQUEST_SENSE) && self.take_unit_attention() {
             return Err(Failure::Sense(CAPACITY_CHANGED));
         }
-        if cdb[1] & unsupported_bits(cdb[0]) != 0 {
+        let is_extended = self.unit.is_extended;
+        if is_extended && cdb[1] & unsupported_bits(cdb[0]) != 0 {
             return Err(INVALID_FIELD);
         }
         let answer = |bytes: Option<Vec<u8>>, allocation: &[u8]| {
@@ -255,7 +256,6 @@ impl Command {
         };
         let done = Step::Answer(Vec::new(), 0);
         let (sector, sectors) = extent(cdb);
-        let is_extended = self.unit.is_extended;
         let mode = |long| pages::mode(access, is_extended, [cdb[2], cdb[3]], long);
         match cdb[0] {
             TEST_UNIT_READY | START_STOP_UNIT | PREVENT_REMOVAL => Ok(done),
@@ -282,9 +282,12 @@ impl Command {
                 check_write(access, sector, sectors).map(|()| Step::Transfer)
             }
             VERIFY_10 | VERIFY_16 => {
-                check_range(access, sector, sectors)?;
                 // Comparing with the driver's data (BYTCHK) is not supported.
-                if cdb[1] & 0b110 == 0 { Ok(done) } else { Err(INVALID_FIELD) }
+                let compares = cdb[1] & 0b110 != 0;
+                if is_extended || !compares {
+                    check_range(access, sector, sectors)?;
+                }
+                if compares { Err(INVALID_FIELD) } else { Ok(done) }
             }
             SYNCHRONIZE_CACHE_10 | SYNCHRONIZE_CACHE_16 => Ok(Step::Perform(Operation::Flush)),
             WRITE_SAME_10 | WRITE_SAME_16 => {

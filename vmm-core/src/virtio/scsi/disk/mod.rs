@@ -97,7 +97,8 @@ impl ScsiDisk {
         }
     }
 
-    /// The disk of `q35-2` also has version descriptors, the Control mode page, and WRITE SAME with any data.
+    /// The disk of `q35-2` also has version descriptors, the Control mode page, and WRITE SAME with any data. It refuses
+    /// the command options that it lacks, which the disk of `q35-1` ignores.
     pub(crate) fn extended(mut self, is_extended: bool) -> Self {
         self.is_extended = is_extended;
         self

@@ -126,7 +126,7 @@ pub(super) fn mode(
         pages.extend(values);
     }
     // There are no subpages. Linux asks for one of the Control page, and must not get the page itself.
-    if pages.is_empty() || !matches!(subpage, 0 | ALL_SUBPAGES) {
+    if pages.is_empty() || (is_extended && !matches!(subpage, 0 | ALL_SUBPAGES)) {
         return None;
     }
     // Write-protected, and FUA is supported.

@@ -105,7 +105,7 @@ fn sectors_are_written_read_and_erased() {
 
 #[test]
 fn protection_information_and_anchors_are_refused() {
-    let mut rig = Rig::new(false);
+    let mut rig = Rig::extended(false);
     // Each command, and where its sector count ends.
     let reads = [(0x28, 8), (0xa8, 9), (0x88, 13), (0x2f, 8), (0x8f, 13)];
     let writes = [(0x2a, 8), (0xaa, 9), (0x8a, 13), (0x41, 8), (0x93, 13)];
@@ -123,13 +123,21 @@ fn protection_information_and_anchors_are_refused() {
 
 #[test]
 fn the_range_is_checked_even_without_sectors_or_with_a_comparison() {
-    let mut rig = Rig::new(false);
+    let mut rig = Rig::with(false, true, 64);
     for code in [0x28, 0x2a, 0x2f] {
         assert_eq!(rig.ask(&[code], &[], 0).0, GOOD);
         assert_eq!(rig.ask(&[code, 0, 0, 0, 0, 65], &[], 0).0, OUT_OF_RANGE);
     }
     assert_eq!(rig.ask(&[0x2f, 2, 0, 0, 0, 64, 0, 0, 1], &[0; 512], 0).0, OUT_OF_RANGE);
     assert_eq!(rig.ask(&[0x2f, 2, 0, 0, 0, 63, 0, 0, 1], &[0; 512], 0).0, INVALID_FIELD);
+}
+
+#[test]
+fn the_disk_of_q35_1_answers_as_it_was_released() {
+    let mut rig = Rig::new(false);
+    assert_eq!(rig.ask(&[0x28, 0x20, 0, 0, 0, 0, 0, 0, 1], &[], 512).0, GOOD);
+    assert_eq!(rig.ask(&[0x2f, 2, 0, 0, 0, 64, 0, 0, 1], &[0; 512], 0).0, INVALID_FIELD);
+    assert_eq!(rig.ask(&[0x1a, 0, 8, 5, 255], &[], 255).0, GOOD);
 }
 
 #[test]
