@@ -2,7 +2,7 @@
 //! breaks on the way is made again; the task does not mind.
 
 use std::future::Future;
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -272,7 +272,8 @@ impl View {
         if *self.shown.borrow() != text {
             // One write: `eprintln!` makes two, and a relay such as ssh can put stdout between them.
             let line = format!("{text}\n");
-            eprint!("{line}");
+            // A closed pipe must not end the process: the caller may have to clean up.
+            let _ = std::io::stderr().write_all(line.as_bytes());
             self.shown.replace(text.to_owned());
         }
     }

@@ -12,6 +12,7 @@ mod plan;
 mod report;
 mod resources;
 
+use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ use crate::output;
 use crate::wait::OnInterrupt;
 
 const TASK_LIMIT: Duration = Duration::from_secs(300);
+/// How long a stopped test waits for its imports.
+const IMPORT_GRACE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -76,15 +79,21 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
     let claim = Claim::take(session, run, 0).await?;
     let mut steps = Vec::new();
     let work = async {
-        stop.guard(resources::import(session, &claim.run, &args.guest)).await?;
+        let mut importing = Box::pin(resources::import(session, &claim.run, &args.guest));
+        let guarded = stop.guard(async { Ok(importing.as_mut().await) }).await;
+        if guarded.is_err() {
+            // The image of an abandoned import could appear after the cleanup.
+            let _ = tokio::time::timeout(IMPORT_GRACE, importing).await;
+        }
+        guarded??;
         // Not interrupted: the cleanup would miss what an abandoned request still creates.
         resources::define(session, &claim.run, &plan, &args, network.as_deref()).await?;
         stop.guard(test(session, &claim.run, &plan, network.is_some(), &mut steps)).await
     };
     let tested = claim.during(Box::pin(work)).await;
 
-    eprintln!("removing the test's VMs, images and network");
-    let removed = Stop::new(None)?.guard(clean_up(session, &claim)).await;
+    let was_interrupted = tested.as_ref().is_err_and(|it| it.exit == Exit::Interrupted);
+    let removed = clean_up_at_end(session, &claim, was_interrupted).await;
     if let (Err(_), Err(failure)) = (&tested, &removed) {
         eprintln!("{failure}");
     }
@@ -172,6 +181,35 @@ async fn clean_up(session: &Session, claim: &Claim<'_>) -> Result<(), Failure> {
     let removed = claim.during(Box::pin(resources::remove(session, &claim.run))).await;
     let released = claim.release(removed.is_ok()).await;
     removed.and(released)
+}
+
+/// Only the run's second signal abandons the cleanup.
+async fn clean_up_at_end(
+    session: &Session,
+    claim: &Claim<'_>,
+    mut was_interrupted: bool,
+) -> Result<(), Failure> {
+    let mut stop = Stop::new(None)?;
+    note("removing the test's VMs, images and network");
+    let mut cleaning = Box::pin(clean_up(session, claim));
+    loop {
+        let guarded = stop.guard(async { Ok(cleaning.as_mut().await) }).await;
+        match guarded {
+            Ok(removed) => return removed,
+            Err(stopped) if was_interrupted => {
+                let remedy = format!("run the self-test again, {}", claim.run.by_hand());
+                let failure = Failure::new(stopped.exit, "the self-test's cleanup was stopped");
+                return Err(failure.why("its VMs, images or network may be left").remedy(remedy));
+            }
+            Err(_) => note("still cleaning up; press Ctrl-C again to abandon that"),
+        }
+        was_interrupted = true;
+    }
+}
+
+/// Unlike `eprintln!`, this survives a closed pipe: Ctrl-C also ends the `tee` that reads stderr.
+fn note(text: &str) {
+    let _ = writeln!(std::io::stderr(), "{text}");
 }
 
 /// Waits for a task, with a limit.

@@ -88,7 +88,7 @@ impl Run {
             .remedy(format!("run the self-test on {node}, {}", self.by_hand())))
     }
 
-    fn by_hand(&self) -> String {
+    pub(super) fn by_hand(&self) -> String {
         format!(
             "or delete the VMs, images and network named {}* and run `clusterctl config rm {}`",
             self.name(),
