@@ -121,7 +121,7 @@ def test_a_selftest_removes_only_the_leftovers_that_its_lock_names(cluster):
 def test_a_selftest_boots_checks_and_migrates_a_guest(machines):
     before = inventory(machines)
     report = ended(begin(machines, "--machine", "virt"), 0)
-    assert report["passed"] and report["cleaned_up"] and not report["skipped"]
+    assert report["passed"] and report["cleaned_up"] and not report["skipped"] and report["migrations"] == 2
     assert route(report) == [("virt", None, "n1"), ("virt", "n1", "n2"), ("virt", "n2", "n1")]
     for step in report["steps"]:
         assert step["total_ms"] > 0 and step["disk_verified_bytes"] == 1 << 20 and step["gateway_ping_ms"] > 0

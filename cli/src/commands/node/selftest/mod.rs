@@ -77,7 +77,7 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
     let run = Run::new(&plan)?;
     let network = (!args.no_network).then(|| args.network.clone().unwrap_or_else(|| run.name()));
     let claim = Claim::take(session, run, 0).await?;
-    let mut steps = Vec::new();
+    let mut steps: Vec<Step> = Vec::new();
     let work = async {
         let mut importing = Box::pin(resources::import(session, &claim.run, &args.guest));
         let guarded = stop.guard(async { Ok(importing.as_mut().await) }).await;
@@ -103,6 +103,7 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
         passed: outcome.is_ok(),
         pool: plan.pool,
         network,
+        migrations: steps.iter().filter(|step| step.from.is_some()).count(),
         steps,
         skipped: plan.skipped,
         cleaned_up,

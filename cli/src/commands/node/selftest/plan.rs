@@ -104,6 +104,13 @@ impl Cluster<'_> {
                     "see `clusterctl node check NODE`, or choose other nodes or another pool",
                 ));
         };
+        if args.to.contains(&node) {
+            return Err(refusal(
+                Exit::Usage,
+                format!("the guests boot on {node}, so they cannot migrate to it"),
+            )
+            .remedy("name another node with --to"));
+        }
         let is_wanted = |name: &String| args.to.is_empty() || args.to.contains(name);
         usable.retain(|name| *name != node && is_wanted(name));
         skipped.retain(|it| is_wanted(&it.node));
@@ -205,6 +212,7 @@ mod tests {
         let made = plan("--to a --machine q35", "nfs", "a").unwrap();
         assert_eq!((made.node.as_str(), made.targets.join(" ").as_str()), ("b", "a"));
         assert!(made.skipped.is_empty() && made.machines == ["q35"]);
+        assert_eq!(plan("a --to a", "nfs", "a").unwrap_err().exit, Exit::Usage);
         for arguments in ["no-kvm", "--to a,no-kvm"] {
             let text = plan(arguments, "nfs", "a").unwrap_err().to_string();
             assert!(text.contains("no-kvm: it has no usable KVM"), "{text}");

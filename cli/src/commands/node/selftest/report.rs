@@ -11,6 +11,8 @@ pub(super) struct Report {
     pub(super) network: Option<String>,
     /// Only those that passed.
     pub(super) steps: Vec<Step>,
+    /// How many of the steps are migrations. A test can pass with none.
+    pub(super) migrations: usize,
     pub(super) skipped: Vec<Skipped>,
     pub(super) cleaned_up: bool,
     pub(super) duration_ms: u64,
@@ -65,10 +67,17 @@ impl Report {
         if self.network.is_none() {
             lines.push("skipped the network check".to_owned());
         }
-        if self.passed && self.steps.iter().all(|step| step.from.is_none()) {
+        let has_peer = self.steps.iter().any(|step| step.peer_ping_ms.is_some());
+        if self.passed && self.migrations == 0 {
             lines.push("skipped the migrations: no other node can run the guests".to_owned());
+        } else if self.passed && self.network.is_some() && !has_peer {
+            lines.push("skipped the ping between nodes: it needs both machine types".to_owned());
         }
-        let verdict = if self.passed { "passed" } else { "did not pass" };
+        let verdict = match (self.passed, self.migrations) {
+            (false, _) => "did not pass",
+            (true, 0) => "passed without migrations",
+            (true, _) => "passed",
+        };
         let took = output::duration_ms(self.duration_ms);
         lines.push(format!("the self-test {verdict} on pool {} ({took})", self.pool));
         lines.join("\n")
