@@ -152,6 +152,11 @@ pub(super) async fn define(
         let request = v1::CreateNetworkRequest { network: Some(overlay), force: false };
         let created = session.call("create a temporary network", storage.create_network(request));
         created.await.map_err(|failure| {
+            // Another network would not help without a quorum, or at feature level 0.
+            let too_low = Some(proto::Reason::FeatureLevelTooLow.as_str());
+            if failure.remedy.is_some() || failure.reason.as_deref() == too_low {
+                return failure;
+            }
             failure.remedy("name a network that has DHCP with --network, or use --no-network")
         })?;
     }
