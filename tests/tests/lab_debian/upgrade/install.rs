@@ -87,6 +87,10 @@ pub(super) fn package(site: &Site, node: u32) -> anyhow::Result<()> {
 
 /// Returns a node from the package to the old release.
 pub(super) fn roll_back(site: &Site, node: u32) -> anyhow::Result<()> {
+    let refused =
+        format!("sed -i '1i web_listen = \"off\"' {CONFIG}; ({ROLLBACK}) 2>&1; sed -i 1d {CONFIG}");
+    let said = site.sh(node, &refused)?;
+    ensure!(said.contains("line 1: unknown field `web_listen`"), "the rollback said: {said}");
     replace_agent(site, node, ROLLBACK)?;
     check_running_version(site, node, super::OLD_VERSION)
 }
