@@ -1,6 +1,7 @@
 //! Creates a pool on empty disks: checks everything, makes a volume group on each disk, and then
 //! adds the pool. Nothing is undone, because a repeated request continues where the last one stopped.
 
+use std::fs::File;
 use std::path::Path;
 
 use futures::future::join_all;
@@ -107,16 +108,16 @@ impl NodeDisks {
     pub async fn prepare(&self, request: PrepareDiskRequest) -> Result<(), Failure> {
         let PrepareDiskRequest { disk: id, pool, dry_run } = request;
         let pool = pool.ok_or_else(|| Failure::new(Reason::InvalidArgument, "no pool is named"))?;
-        // Listed again, because the kernel may have given the device's name to another disk.
-        let mut disks = self.own().await?;
-        mark_duplicates(&mut disks);
-        let NodeDisk { node, path, .. } = usable(&disks, &id)?.clone();
+        let (NodeDisk { node, path, .. }, held) = self.hold(&id).await?;
         let group = NewGroup {
             owner: format!("{}\n{}\n{id}", self.store.cluster().cluster_id(), pool.name),
             vg: pool.vg,
             thin_pool: Some(pool.thin_pool).filter(|name| !name.is_empty()),
         };
-        let created = tokio::task::spawn_blocking(move || group.create(Path::new(&path), dry_run));
+        let created = tokio::task::spawn_blocking(move || {
+            let _held = held;
+            group.create(Path::new(&path), dry_run)
+        });
         if let Err(error) = created.await? {
             return Err(Failure::new(
                 error.reason(),
@@ -127,6 +128,35 @@ impl NodeDisks {
             tracing::info!(disk = %id, pool = %pool.name, "the disk has the pool's volume group");
         }
         Ok(())
+    }
+
+    /// Opens this node's disk `id`. While it is open, the kernel gives its name to no other disk,
+    /// even if it is unplugged.
+    async fn hold(&self, id: &str) -> Result<(NodeDisk, File), Failure> {
+        let before = self.find_own(id).await?;
+        let named = format!("disk `{id}` of node {}", before.node);
+        let path = before.path.clone();
+        let held =
+            tokio::task::spawn_blocking(move || File::open(path)).await?.map_err(|error| {
+                Failure::new(
+                    Reason::FailedPrecondition,
+                    format!("{named} cannot be opened: {error}"),
+                )
+            })?;
+        // The name may have passed to another disk before it was opened.
+        let disk = self.find_own(id).await?;
+        if disk.path != before.path {
+            let cause = format!("{named} has changed its device name, and was not written");
+            return Err(Failure::new(Reason::FailedPrecondition, cause)
+                .with_remedy("check its connection, and repeat the command"));
+        }
+        Ok((disk, held))
+    }
+
+    async fn find_own(&self, id: &str) -> Result<NodeDisk, Failure> {
+        let mut disks = self.own().await?;
+        mark_duplicates(&mut disks);
+        usable(&disks, id).cloned()
     }
 }
 
