@@ -36,7 +36,7 @@ PROGRAMS = {
         vgrename) echo "$3" >vg ;;
     esac""",
 }
-FAULT = "disk sda (SYS-n2) of node n2 is failing: its reliability is degraded; 97 % of its rated endurance is used"
+FAULT = "disk sda (SYS-n2) of node n2 is failing: its reliability is degraded; replace it"
 
 
 def smart(warning, used):

@@ -69,9 +69,11 @@ impl Health {
         let warning = |disk: &NodeDisk| {
             let smart = disk.smart.as_ref()?;
             matches!(smart.health.as_str(), "failing" | "worn").then(|| {
-                let (health, findings) = (&smart.health, smart.findings.join("; "));
+                // Only the gravest: the others come and go, and each new text is stored and notified.
+                let finding = smart.findings.first().map_or("", String::as_str);
+                let health = &smart.health;
                 let NodeDisk { name, id, .. } = disk;
-                format!("disk {name} ({id}) of node {node} is {health}: {findings}; replace it")
+                format!("disk {name} ({id}) of node {node} is {health}: {finding}; replace it")
             })
         };
         self.disks.borrow().iter().filter_map(warning).collect()
