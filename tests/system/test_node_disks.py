@@ -128,6 +128,7 @@ def test_disks_are_monitored_and_only_empty_ones_become_a_pool(cluster):
     assert writes(n1) == ["pvcreate", "vgcreate", "lvcreate", "lvchange", "vgchange", "vgrename"]
     answer = cluster.admin.post("/api/v1/node-disks/create-pool", json=request)
     assert answer.ok and (answer.json()["vg"], answer.json()["thin_pool"]) == ("fast", "data"), answer.text
+    assert writes(n1).count("pvcreate") == writes(n1).count("vgrename") == 1
     assert writes(n2)[:10] == [
         "pvcreate", "vgcreate", "vgcreate", "lvcreate", "lvchange",
         "lvremove", "lvcreate", "lvchange", "vgchange", "vgrename"]
