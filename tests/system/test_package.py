@@ -64,7 +64,7 @@ def node(tmp_path):
     node = Machine(tmp_path / "node")
     hook = (PACKAGING / "apt.conf").read_text().replace("/usr/", f"{node.root}/usr/")
     files = {"usr/bin/node-agent": "packaged", ROLLBACK: (PACKAGING / "rollback").read_text(),
-             "etc/apt/apt.conf.d/50holdfast": hook}
+             "etc/apt/apt.conf.d/50holdfast": hook, "usr/share/holdfast/apt.conf": hook}
     ok(node.apt("install", build(tmp_path, "holdfast", "0.3.0", files)))
     write(node.root / BACKUP / UNIT, "manual")
     (node.root / UNIT).parent.mkdir(parents=True)
@@ -115,3 +115,9 @@ def test_apt_refuses_a_downgrade_that_the_earlier_agent_would_not_survive(node, 
     ok(node.apt(*downgrade))
     assert node.read("usr/bin/node-agent") == agent("0.2.0")
     assert not list(node.root.glob("var/lib/holdfast*"))
+
+
+def test_a_hook_that_was_read_before_the_removal_blocks_nothing(node, tmp_path):
+    write(tmp_path / "hook", node.read("usr/share/holdfast/apt.conf"))
+    ok(node.apt("remove", "holdfast"))
+    ok(node.apt("--config-file", tmp_path / "hook", "install", build(tmp_path, "other", "1")))
