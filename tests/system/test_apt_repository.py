@@ -158,6 +158,8 @@ def test_a_refused_run_changes_nothing(site, gpg, tmp_path):
     refused(site.publish(good, key=expired), "has expired")
     refused(site.publish(good, key=gpg.create("cert@example.com", usage="cert")), "cannot sign")
     refused(site.publish(good, key=twins[0]), "another key")
+    inside = {**gpg.env, "GNUPGHOME": str(site.root / ".gnupg")}
+    refused(call(DEPLOY / "repo", "--key", "operator", site.root, env=inside), "would publish the secret key")
     assert site.files() == before
 
 
