@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which crate may depend on which other of the workspace. The three cores never meet.
-const DIRECTIONS: [(&str, &[&str]); 24] = [
+const DIRECTIONS: [(&str, &[&str]); 25] = [
     ("proto/types", &[]),
     ("proto/internal", &[]),
     ("proto", &["proto/internal", "proto/types"]),
@@ -26,6 +26,7 @@ const DIRECTIONS: [(&str, &[&str]); 24] = [
     ("node-agent/vm-import", &["proto/types"]),
     ("node-agent/firewall", &["proto/types"]),
     ("node-agent/guest-services", &[]),
+    ("node-agent/host-network", &[]),
     ("node-agent/identity", &[]),
     (
         "node-agent/storage",
@@ -62,6 +63,7 @@ const AGENT_LIBRARIES: &[&str] = &[
     "ha-manager/simulator",
     "node-agent/firewall",
     "node-agent/guest-services",
+    "node-agent/host-network",
     "node-agent/identity",
     "node-agent/storage",
     "node-agent/subprocess",
