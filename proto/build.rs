@@ -107,6 +107,7 @@ fn main() -> codegen::Result<()> {
         "config",
         "display",
         "firewall",
+        "host_networks",
         "mappings",
         "membership",
         "monitoring",

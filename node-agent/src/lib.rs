@@ -21,6 +21,7 @@ pub use node_agent_control::{ha, health, lease, node, reconcile};
 use node_agent_control::{monitoring, notify};
 use node_agent_drivers::host;
 pub use node_agent_drivers::{config, network, power};
+use node_agent_operations::host_networks;
 use node_agent_operations::{
     backups, check, firewalls, images, maintenance, upgrade, users, volumes,
 };

@@ -25,6 +25,7 @@ REACH_OUTSIDE = {
     "Storage.CreateNetwork", "Imports.CreateVm", "Notifications.Test", "Users.CheckRealm",
     "Firewall.AddRule", "Firewall.Update",
     "NodeDisks.CreatePool",
+    "HostNetworks.Apply", "HostNetworks.Bridge", "HostNetworks.Confirm", "HostNetworks.Rollback",
     "Mappings.Create", "Mappings.ListDevices", "Backups.CreateRepo", "Networks.Update", "Networks.AddForward",
 }
 # After these, the rest of the run would test a node that is out of service, or has another certificate.

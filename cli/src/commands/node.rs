@@ -3,6 +3,7 @@
 mod check;
 mod disk;
 mod link;
+mod network;
 mod secret;
 mod selftest;
 
@@ -100,6 +101,9 @@ pub(crate) enum Command {
     /// Show the physical disks of nodes
     #[command(subcommand)]
     Disk(disk::Command),
+    /// Configure a node's own bridges, bonds, VLANs and addresses
+    #[command(subcommand)]
+    Network(network::Command),
     /// Manage power fencing secrets (stored encrypted, cannot be read back)
     #[command(subcommand)]
     Secret(secret::Command),
@@ -159,6 +163,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         Command::Reboot(going) => go_down(session, client, going, true).await,
         Command::Link(command) => link::run(session, client, command).await,
         Command::Disk(command) => disk::run(session, command).await,
+        Command::Network(command) => network::run(session, command).await,
         Command::Secret(command) => secret::run(session, client, command).await,
         Command::Fence { node, test: true, .. } => test_fencing(session, client, node).await,
         Command::Fence { node, yes_it_is_off, .. } => {

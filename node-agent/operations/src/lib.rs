@@ -11,6 +11,7 @@ pub mod backups;
 pub mod check;
 pub mod documents;
 pub mod firewalls;
+pub mod host_networks;
 pub mod images;
 pub mod maintenance;
 pub mod node_disks;

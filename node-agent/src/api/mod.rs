@@ -12,6 +12,7 @@ mod fence;
 mod firewall;
 mod guest;
 mod ha;
+mod host_networks;
 mod https;
 mod imports;
 mod mappings;

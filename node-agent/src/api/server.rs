@@ -13,6 +13,7 @@ use proto::v1::firewall_server::FirewallServer;
 use proto::v1::guests_server::GuestsServer;
 use proto::v1::ha_operations_server::HaOperationsServer;
 use proto::v1::ha_server::HaServer;
+use proto::v1::host_networks_server::HostNetworksServer;
 use proto::v1::imports_server::ImportsServer;
 use proto::v1::mappings_server::MappingsServer;
 use proto::v1::membership_server::MembershipServer;
@@ -77,6 +78,7 @@ fn client_routes(api: &Api, former: Option<Arc<dyn Former>>) -> Routes {
         .add_service(NodeDisksServer::new(api.clone()))
         .add_service(MappingsServer::new(api.clone()))
         .add_service(NetworksServer::new(api.clone()))
+        .add_service(HostNetworksServer::new(api.clone()))
         .add_service(HaServer::new(api.clone()))
         .add_service(HaOperationsServer::new(api.clone()))
         .add_service(UpgradesServer::new(api.clone()))

@@ -216,7 +216,8 @@ fn addresses_lost(uplink: &str, node_address: &str) -> Result<Vec<String>, Netwo
     }
     let why = format!(
         "it carries this node's address {}, so the node would become unreachable; give the network \
-         another uplink, or move the address to the bridge in the host's network configuration",
+         another uplink, or move the address to a bridge with `clusterctl node network bridge \
+         {uplink}`",
         found.node_address
     );
     Err(NetworkError::refused(TAKING, uplink, why))

@@ -119,8 +119,10 @@ fn refuse_node_address(
         "interface `{uplink}` carries the address {} of {node}, which would become unreachable",
         found.node_address
     );
-    let remedy = "Use another interface. Or move the address to a bridge in the host's network \
-                  configuration, and name that bridge without an uplink";
+    let remedy = format!(
+        "Use another interface. Or move the address to a bridge with `clusterctl node network \
+         bridge {uplink} --node {node}`, and name that bridge without an uplink"
+    );
     Err(Failure::new(Reason::UplinkInUse, cause).with_remedy_after(". ", remedy))
 }
 

@@ -214,6 +214,16 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
     ("Guests", &[("StartCommand", OPERATOR, ""), ("PollCommand", OPERATOR, "")]),
     ("HaOperations", &[("ListEvents", VIEWER, ""), ("Rehearse", ADMIN, "")]),
     (
+        "HostNetworks",
+        &[
+            ("Show", ADMIN, ""),
+            ("Apply", ADMIN, ""),
+            ("Bridge", ADMIN, ""),
+            ("Confirm", ADMIN, ""),
+            ("Rollback", ADMIN, ""),
+        ],
+    ),
+    (
         "Monitoring",
         &[
             ("Events", VIEWER, ""),

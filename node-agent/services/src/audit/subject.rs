@@ -12,6 +12,7 @@ pub(super) fn is_recorded(rule: &Rule) -> bool {
         | ("Membership", "IssueClient") => true,
         // They need more than the viewer role, but change nothing.
         ("Vms", "CheckMigration")
+        | ("HostNetworks", "Show")
         | ("Guests", "PollCommand")
         | ("Nodes", "Check")
         | ("Mappings", "ListDevices")
@@ -61,6 +62,14 @@ pub(super) fn of_request(rule: &Rule, bytes: &[u8]) -> Option<String> {
             let header = decode::<v1::VmImportRequest>(bytes)?.header?;
             tried(format!("{} {}", header.name, header.file), header.dry_run)
         }
+        ("HostNetworks", "Apply") => {
+            let apply: v1::ApplyHostNetworkRequest = decode(bytes)?;
+            tried(apply.node, apply.dry_run)
+        }
+        ("HostNetworks", "Bridge") => {
+            let bridge: v1::BridgeInterfaceRequest = decode(bytes)?;
+            tried(format!("{} {}", bridge.node, bridge.interface), bridge.dry_run)
+        }
         // Never the URL, which may have a password.
         ("Imports", "ImportImage") => {
             let header = decode::<v1::ImageImportRequest>(bytes)?.header?;
@@ -103,6 +112,7 @@ pub(super) fn of_request(rule: &Rule, bytes: &[u8]) -> Option<String> {
         | ("Users", "CreateGroup" | "UpdateGroup" | "DeleteGroup" | "CheckRealm")
         | ("Sessions", "Login" | "CreateLink")
         | ("Ha", "Disarm")
+        | ("HostNetworks", "Confirm" | "Rollback")
         | ("HaOperations", "Rehearse")
         | ("Tasks", "Cancel" | "Resolve")
         | ("Volumes", "VerifyCopies" | "ConvertPool")

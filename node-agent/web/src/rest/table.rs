@@ -95,6 +95,13 @@ pub(crate) static TABLE: &[(&str, &[Route])] = &[
         post("/nodes/{node}/test-fencing", "Nodes.TestFencing", "Test a node's power fencing"),
         post("/nodes/{node}/rehearse", "HaOperations.Rehearse", "Test failover by resetting a node"),
     ]),
+    ("Host networks", &[
+        get("/nodes/{node}/network", "HostNetworks.Show", "Show a node's interfaces"),
+        put("/nodes/{node}/network", "HostNetworks.Apply", "Replace a node's network document"),
+        post("/nodes/{node}/network/bridge", "HostNetworks.Bridge", "Put an interface into a bridge"),
+        post("/nodes/{node}/network/confirm", "HostNetworks.Confirm", "Confirm a network change"),
+        post("/nodes/{node}/network/rollback", "HostNetworks.Rollback", "Roll back a network change"),
+    ]),
     ("Cluster", &[
         get("/cluster", "Membership.Status", "Show the cluster's status"),
         post("/cluster/join-tokens", "Membership.CreateToken", "Create a join token"),

@@ -18,6 +18,7 @@ const PAGES = [
   ["/tasks/:id?", "explanation/tasks.html"],
   ["/nodes/:name/disks", "how-to/disks.html"],
   ["/nodes/:name/firewall", "how-to/firewall.html"],
+  ["/nodes/:name/network", "how-to/host-network.html"],
   ["/nodes/:name?/:tab?", "how-to/nodes.html"],
   ["/ha/rules", "how-to/ha.html#placement-rules"],
   ["/ha/simulate", "how-to/ha.html#simulate-a-failure"],

@@ -20,6 +20,7 @@ import { Checks } from "./checks";
 import { Disks } from "./disks";
 import { Links } from "./links";
 import { NodeState } from "./list";
+import { NodeNetwork } from "./network";
 
 const VM_COLUMNS: Column<VmSummary>[] = [
   {
@@ -149,6 +150,7 @@ export function NodePage({ name, tab = "" }: { name: string; tab?: string }) {
     { id: "disks", label: "Disks" },
     ...(can("Nodes.Check") ? [{ id: "checks", label: "Checks" }] : []),
     { id: "firewall", label: "Firewall" },
+    ...(can("HostNetworks.Show") ? [{ id: "network", label: "Network" }] : []),
     { id: "events", label: "Events" },
   ].map((it) => ({ ...it, href: url`/nodes/${name}` + (it.id && `/${it.id}`) }));
   const current = tabs.some(({ id }) => id === tab) ? tab : "";
@@ -182,6 +184,7 @@ export function NodePage({ name, tab = "" }: { name: string; tab?: string }) {
             {current === "disks" && <Disks name={node.name} />}
             {current === "checks" && <Checks name={node.name} />}
             {current === "firewall" && <FirewallTab id={`node/${node.name}`} />}
+            {current === "network" && <NodeNetwork name={node.name} />}
             {current === "events" && <HaEvents subject={node.name} />}
           </>
         )}

@@ -1,0 +1,93 @@
+//! Disarms HA for the time of a change, because a lease ends long before any rollback.
+//!
+//! The record names the node, which makes it the cluster's lock on network changes. HA that an
+//! operator has disarmed is left to the operator.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::{Consistency, Txn};
+use proto::record::{Disarm, DisarmedRecord, UnarmedRecord};
+use proto::{NodeId, Reason, keys};
+use tokio::time::{Instant, sleep};
+
+use super::{POLL, SETTLE_LIMIT, STARTING, inspect, trial};
+use crate::failure::Failure;
+use crate::host::clock::unix_ms;
+use crate::node::Node;
+use crate::store::json;
+
+const AUTHOR: &str = "a network change of node ";
+const TICK: Duration = Duration::from_secs(1);
+
+fn author(node: &Node) -> String {
+    format!("{AUTHOR}{}", node.id)
+}
+
+/// Returns when no lease can stop a VM or reset a node. After an error, [`arm_after_changes`] cleans up.
+pub(super) async fn for_change(node: &Node) -> Result<(), Failure> {
+    let at = Consistency::Linearizable;
+    let present = node.store.record::<DisarmedRecord>(keys::HA_DISARMED, at).await?;
+    match present.map(|record| record.value.by) {
+        Some(by) if by.starts_with(AUTHOR) && by != author(node) => {
+            return Err(Failure::new(Reason::WrongState, format!("{by} is in progress"))
+                .with_remedy(
+                    "confirm it or roll it back; if that node is lost, run `clusterctl ha arm`",
+                ));
+        }
+        Some(_) => {}
+        None => {
+            let record =
+                DisarmedRecord { mode: Disarm::Freeze, by: author(node), since_unix_ms: unix_ms() };
+            let txn = Txn::new().if_absent(keys::HA_DISARMED).put(keys::HA_DISARMED, json(&record));
+            if !node.cluster().txn(txn).await?.committed() {
+                return Err(Failure::contended("the state of HA"));
+            }
+        }
+    }
+    // The other nodes too: they may need this one for their quorum.
+    let end = Instant::now() + SETTLE_LIMIT;
+    let mut members = node.cluster().members();
+    members.retain(|member| !member.witness);
+    for member in members {
+        while !is_lifted(node, member.node_id).await? {
+            if member.node_id != node.id && !inspect::reaches(&member).await {
+                break;
+            }
+            if Instant::now() > end {
+                let cause = format!("{} has not confirmed that HA is disarmed", member.name);
+                return Err(Failure::new(Reason::WrongState, cause)
+                    .with_remedy("see `clusterctl ha status`"));
+            }
+            sleep(POLL).await;
+        }
+    }
+    Ok(())
+}
+
+async fn is_lifted(node: &Node, id: NodeId) -> Result<bool, Failure> {
+    let key = keys::unarmed(id);
+    let record = node.store.record::<UnarmedRecord>(&key, Consistency::Linearizable).await?;
+    Ok(record.is_some_and(|record| record.value.done))
+}
+
+/// Arms HA again when this node's change has ended, also by a reboot. Never returns.
+pub async fn arm_after_changes(node: Arc<Node>) {
+    loop {
+        sleep(TICK).await;
+        let read = node.store.record::<DisarmedRecord>(keys::HA_DISARMED, Consistency::Stale).await;
+        let Ok(Some(record)) = read else { continue };
+        if record.value.by != author(&node) {
+            continue;
+        }
+        let _starting = STARTING.lock().await;
+        if trial::state().is_open() {
+            continue;
+        }
+        let txn =
+            Txn::new().if_revision(keys::HA_DISARMED, record.revision).delete(keys::HA_DISARMED);
+        if node.cluster().txn(txn).await.is_ok_and(|outcome| outcome.committed()) {
+            tracing::warn!("HA is armed again after the change of the host's network");
+        }
+    }
+}
