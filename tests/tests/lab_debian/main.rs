@@ -5,6 +5,7 @@
 mod conformance;
 mod failover;
 mod growing;
+mod lab_install;
 mod lab_outages;
 mod lab_sizes;
 mod operations;
