@@ -63,7 +63,7 @@ pub struct Smm {
     is_large: bool,
     /// `None` without KVM.
     tseg: Option<(Arc<DirtyLog>, View)>,
-    /// From `q35-2` on.
+    /// `None` without KVM. Firmware can turn it on from `q35-2` on.
     broadcast: Option<(Arc<SmiBroadcast>, Arc<VmFd>)>,
 }
 
@@ -121,11 +121,11 @@ pub(crate) fn attach(board: &mut Board<'_>, config: &mut PcConfig) -> Result<(),
     }
     let tseg = Some((Arc::clone(&board.dirty), tseg));
     let mut smm = Smm { is_large: board.vcpus.is_large(), tseg, ..Smm::default() };
+    let broadcast = Arc::new(SmiBroadcast::default());
     if config.version >= Version::V2 {
-        let broadcast = Arc::new(SmiBroadcast::default());
         board.publish(Arc::clone(&broadcast));
-        smm.broadcast = Some((broadcast, Arc::clone(&board.vm)));
     }
+    smm.broadcast = Some((broadcast, Arc::clone(&board.vm)));
     let smm = board.add_device(layout::section::SMM, smm);
     board.chipset.extend_host_bridge(smm.clone());
     board.add_ports(layout::APM_PORT, 2, smm)
@@ -183,7 +183,7 @@ impl BusDevice for Smm {
         let ports = self.registers.apm.iter_mut().skip(usize::from(offset != 0));
         ports.zip(data).for_each(|(to, from)| *to = *from);
         if offset == 0 {
-            // KVM merges this with the broadcast, which misses a vCPU whose local APIC is disabled.
+            // KVM merges this with the MSI below, if that also reaches this vCPU.
             request_smi();
             if let Some((broadcast, vm)) = &self.broadcast {
                 broadcast.send(vm);
