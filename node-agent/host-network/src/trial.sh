@@ -65,28 +65,68 @@ undo() {
 # The name under which a file is written before it replaces its target. No network manager reads hidden files.
 staged() { echo "${1%/*}/.${1##*/}.new"; }
 
+# Half of the files may be no network at all. So once $journal/targets exists, the next boot finishes the renames.
+journal=/etc/holdfast/network-commit
+unit=/etc/systemd/system/holdfast-network-commit.service
+wanted=/etc/systemd/system/sysinit.target.wants/${unit##*/}
+
+write_journal() {
+    cat >"$journal/finish.sh" <<EOF || return 1
+cd $journal || exit 1
+while read -r target; do
+    new=\${target%/*}/.\${target##*/}.new
+    [ ! -e "\$new" ] || mv "\$new" "\$target" || exit 1
+    sync "\${target%/*}"
+done <targets
+xargs -r rm -f <obsolete
+[ ! -s obsolete ] || sync /etc/systemd/network
+rm targets && sync .
+rm -rf $wanted $unit $journal
+EOF
+    cat >"$unit" <<EOF || return 1
+[Unit]
+Description=Finish a confirmed Holdfast network change
+DefaultDependencies=no
+ConditionPathExists=$journal/targets
+After=systemd-remount-fs.service
+Wants=network-pre.target
+Before=network-pre.target systemd-networkd.service networking.service NetworkManager.service
+
+[Service]
+Type=oneshot
+ExecStart=/bin/sh $journal/finish.sh
+EOF
+    ln -sfT "$unit" "$wanted" && cp obsolete "$journal/obsolete" &&
+        find "$saved" "$journal" /etc/systemd ! -type l -exec sync {} + && sync /etc/holdfast /etc &&
+        mv "$journal/targets.new" "$journal/targets"
+}
+
 # Whatever can fail on a full disk comes before the first rename.
-commit() {
+prepare_commit() {
     saved=/var/backups/holdfast/network-$(date +%Y%m%d-%H%M%S)
     install -d -m 700 "$saved" || return 1
     while read -r path; do
         [ ! -e "$path" ] || install -D -m "$(stat -Lc %a "$path")" "$path" "$saved$path" || return 1
     done <backup
+    mkdir -p "$journal" "${wanted%/*}" || return 1
     paths permanent | while read -r path; do
         target=$(readlink -m "$path")
         install -D -m "$(stat -c %a "$target" 2>/dev/null || echo 644)" "permanent$path" "$(staged "$target")" || exit 1
-        sync "$(staged "$target")" || exit 1
-    done || return 1
-    systemctl --quiet enable systemd-networkd.service || return 1
-    find "$saved" /etc/systemd ! -type l -exec sync {} + || return 1
-    paths permanent | while read -r path; do
-        target=$(readlink -m "$path")
-        mv "$(staged "$target")" "$target"
-    done
-    xargs -r rm -f <obsolete
-    paths permanent | while read -r path; do sync "$(dirname "$(readlink -m "$path")")"; done
-    remove_trial_files
+        sync "$(staged "$target")" "${target%/*}" && echo "$target" || exit 1
+    done >"$journal/targets.new" || return 1
+    systemctl --quiet enable systemd-networkd.service && write_journal || return 1
+    : >prepared
     echo "The previous files are in $saved."
+}
+
+commit() {
+    if [ ! -e prepared ] && [ ! -e "$journal/targets" ] && ! prepare_commit; then
+        rm -rf "$wanted" "$unit" "$journal"
+        return 1
+    fi
+    # There is no way back from here. After a failure, systemd starts this script again.
+    [ ! -e "$journal/targets" ] || { sync "$journal" && sh "$journal/finish.sh"; } || exit 1
+    remove_trial_files
 }
 
 if [ ! -e started ]; then
