@@ -28,21 +28,25 @@ fn author(node: &Node) -> String {
 pub(super) async fn for_change(node: &Node) -> Result<(), Failure> {
     let at = Consistency::Linearizable;
     let present = node.store.record::<DisarmedRecord>(keys::HA_DISARMED, at).await?;
-    match present.map(|record| record.value.by) {
-        Some(by) if by.starts_with(AUTHOR) && by != author(node) => {
-            return Err(Failure::new(Reason::WrongState, format!("{by} is in progress"))
-                .with_remedy(
-                    "confirm it or roll it back; if that node is lost, run `clusterctl ha arm`",
-                ));
+    let guard = match present {
+        None => Some(Txn::new().if_absent(keys::HA_DISARMED)),
+        // A new revision, so that a delayed attempt to arm HA after the last change fails.
+        Some(own) if own.value.by == author(node) => {
+            Some(Txn::new().if_revision(keys::HA_DISARMED, own.revision))
         }
-        Some(_) => {}
-        None => {
-            let record =
-                DisarmedRecord { mode: Disarm::Freeze, by: author(node), since_unix_ms: unix_ms() };
-            let txn = Txn::new().if_absent(keys::HA_DISARMED).put(keys::HA_DISARMED, json(&record));
-            if !node.cluster().txn(txn).await?.committed() {
-                return Err(Failure::contended("the state of HA"));
-            }
+        Some(other) if other.value.by.starts_with(AUTHOR) => {
+            let cause = format!("{} is in progress", other.value.by);
+            return Err(Failure::new(Reason::WrongState, cause).with_remedy(
+                "confirm it or roll it back; if that node is lost, run `clusterctl ha arm`",
+            ));
+        }
+        Some(_) => None,
+    };
+    if let Some(guard) = guard {
+        let record =
+            DisarmedRecord { mode: Disarm::Freeze, by: author(node), since_unix_ms: unix_ms() };
+        if !node.cluster().txn(guard.put(keys::HA_DISARMED, json(&record))).await?.committed() {
+            return Err(Failure::contended("the state of HA"));
         }
     }
     // The other nodes too: they may need this one for their quorum.

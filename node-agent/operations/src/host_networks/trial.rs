@@ -110,7 +110,13 @@ pub(super) async fn start(files: &BTreeMap<String, String>, seconds: u32) -> Res
         script.as_str(),
         seconds.as_str(),
     ];
-    inspect::run("systemd-run", &arguments).await?;
+    // systemd may have the job even if the command fails. HA is armed again after an error.
+    if let Err(failure) = inspect::run("systemd-run", &arguments).await
+        && state() == State::None
+        && fs::remove_dir_all(DIRECTORY).is_ok()
+    {
+        return Err(failure);
+    }
     let end = Instant::now() + SETTLE_LIMIT;
     while state() == State::None {
         // HA is armed again after this error, so a late start must change nothing.
