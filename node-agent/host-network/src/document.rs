@@ -150,10 +150,15 @@ impl Document {
     }
 }
 
+/// Without a sign or leading zeros: networkd may read `020` as octal.
+fn decimal(text: &str) -> Option<u16> {
+    text.parse().ok().filter(|_| !text.starts_with(['0', '+']))
+}
+
 /// Parses `192.0.2.1/24`.
 pub(crate) fn prefixed(text: &str) -> Option<(IpAddr, u32)> {
     let (ip, length) = text.split_once('/')?;
-    let (ip, length): (IpAddr, u32) = (ip.parse().ok()?, length.parse().ok()?);
+    let (ip, length): (IpAddr, u32) = (ip.parse().ok()?, decimal(length)?.into());
     (1..=if ip.is_ipv4() { 32 } else { 128 }).contains(&length).then_some((ip, length))
 }
 
@@ -172,6 +177,6 @@ pub(crate) fn hex(octets: &[u8]) -> String {
 /// Parses `20` or `20-29`.
 pub(crate) fn vlan_range(text: &str) -> Option<std::ops::RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
+    let (first, last): (u16, u16) = (decimal(first)?, decimal(last)?);
     (2 <= first && first <= last && last <= 4094).then_some(first..=last)
 }
