@@ -943,13 +943,13 @@ function useVisibleRows(count, long) {
   const start = long ? Math.max(0, Math.min(first, count - size)) : 0;
   return { body, start, end: long ? Math.min(count, start + size) : count };
 }
-function Table({ columns: columns4, rowKey, href, selection, ...props }) {
+function Table({ columns: columns5, rowKey, href, selection, ...props }) {
   const [order, setOrder] = useState4({ by: props.sortBy, descending: props.descending ?? false });
   const rows = useMemo2(
-    () => props.presorted && order.by === props.sortBy && !order.descending ? props.rows : sorted(props.rows, columns4.find((column) => column.title === order.by)?.sort, order.descending),
+    () => props.presorted && order.by === props.sortBy && !order.descending ? props.rows : sorted(props.rows, columns5.find((column) => column.title === order.by)?.sort, order.descending),
     [props.rows, order]
   );
-  const long = rows.length > LONG && !columns4.some((column) => column.wrap);
+  const long = rows.length > LONG && !columns5.some((column) => column.wrap);
   const { body, start, end: end2 } = useVisibleRows(rows.length, long);
   if (rows.length === 0 && props.empty) return /* @__PURE__ */ jsx10(Fragment7, { children: props.empty });
   const classOf = (column) => classes(column.right && "right", column.wrap && "wrap", column.wideOnly && "wide-only");
@@ -976,7 +976,7 @@ function Table({ columns: columns4, rowKey, href, selection, ...props }) {
           onChange: () => selection.onChange(new Set(selected > 0 ? [] : rows.map(rowKey)))
         }
       ) }),
-      columns4.map((column) => {
+      columns5.map((column) => {
         const active = column.title === order.by;
         return /* @__PURE__ */ jsx10(
           "th",
@@ -1022,7 +1022,7 @@ function Table({ columns: columns4, rowKey, href, selection, ...props }) {
                   onChange: () => toggle(key)
                 }
               ) }),
-              columns4.map((column) => /* @__PURE__ */ jsx10("td", { class: classOf(column), children: column.cell(row) }, column.title))
+              columns5.map((column) => /* @__PURE__ */ jsx10("td", { class: classOf(column), children: column.cell(row) }, column.title))
             ]
           },
           long ? start + index : key
@@ -1208,11 +1208,11 @@ function effectsOf(answer) {
   const { effects, pending } = answer ?? {};
   return Array.isArray(effects) ? [...effects, pending].filter(Boolean).join(" \xB7 ") : "";
 }
-async function runInBackground(title, command2, request, done) {
+async function runInBackground(title, command3, request, done) {
   let taskId;
   const body = (text = "") => /* @__PURE__ */ jsxs12(Fragment9, { children: [
     text && /* @__PURE__ */ jsx13("p", { children: /* @__PURE__ */ jsx13(Prose, { text }) }),
-    /* @__PURE__ */ jsx13(CodeBlock, { text: command2, copyLabel: "Copy command" }),
+    /* @__PURE__ */ jsx13(CodeBlock, { text: command3, copyLabel: "Copy command" }),
     taskId && /* @__PURE__ */ jsx13("a", { href: url`/tasks/${taskId}`, children: "View task" })
   ] });
   const id = toast({ title, tone: "info", busy: true, body: body() });
@@ -1275,7 +1275,7 @@ function ActionDialog({
   const [state, setState] = useState7({});
   const closed = useMemo3(() => new AbortController(), []);
   useEffect6(() => () => closed.abort(), []);
-  const command2 = spec.command(form.values);
+  const command3 = spec.command(form.values);
   const ready = (spec.valid?.(form.values) ?? true) && (!spec.confirmName || typedName === spec.confirmName);
   const submit = async () => {
     if (!ready || state.busy || state.answered) return;
@@ -1297,7 +1297,7 @@ function ActionDialog({
       setState({ error });
       if (!closed.signal.aborted) return;
     }
-    await runInBackground(title, command2, request, done);
+    await runInBackground(title, command3, request, done);
   };
   if (state.answered) {
     const taskId = taskIdOf(state.answered.answer);
@@ -1311,7 +1311,7 @@ function ActionDialog({
         children: [
           spec.result?.(state.answered.answer, form.values),
           taskId && /* @__PURE__ */ jsx14(TaskLog, { id: taskId }),
-          /* @__PURE__ */ jsx14(Command, { text: command2 })
+          /* @__PURE__ */ jsx14(Command, { text: command3 })
         ]
       },
       "answer"
@@ -1334,7 +1334,7 @@ function ActionDialog({
         /* @__PURE__ */ jsx14(Fields, { spec, form }),
         spec.confirmName && /* @__PURE__ */ jsx14(TextField, { label: `Type ${spec.confirmName} to confirm`, value: typedName, onChange: setTypedName }),
         !!state.error && /* @__PURE__ */ jsx14(Refusal, { error: state.error }),
-        /* @__PURE__ */ jsx14(Command, { text: command2 })
+        /* @__PURE__ */ jsx14(Command, { text: command3 })
       ]
     }
   );
@@ -1585,10 +1585,10 @@ function option(name, value) {
   if (!value && value !== 0) return void 0;
   return String(value).startsWith("-") ? `${name}=${value}` : [name, value];
 }
-function withInput(command2, text) {
+function withInput(command3, text) {
   let end2 = "EOF";
   while (text.includes(end2)) end2 += "_";
-  return `${command2} <<'${end2}'
+  return `${command3} <<'${end2}'
 ${text.replace(/\n$/, "")}
 ${end2}`;
 }
@@ -2254,7 +2254,7 @@ function BackupTable({ backups: backups2, ofOneVm }) {
     sort: subjectOf,
     cell: (it) => /* @__PURE__ */ jsx25("span", { class: "name", children: subjectOf(it) })
   };
-  const columns4 = [
+  const columns5 = [
     ...ofOneVm ? [] : [subject],
     { title: "Taken", sort: (it) => it.at_unix_ms, cell: (it) => dateTime(it.at_unix_ms) },
     { title: "ID", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx25("span", { class: "mono", children: shortId(it.id) }) },
@@ -2278,7 +2278,7 @@ function BackupTable({ backups: backups2, ofOneVm }) {
     {
       label: "Backups",
       rows: backups2,
-      columns: columns4,
+      columns: columns5,
       rowKey: (it) => `${it.repo} ${it.id}`,
       sortBy: "Taken",
       descending: true,
@@ -2589,9 +2589,9 @@ var backups = {
 import {
   BookOpen,
   BrickWall as BrickWall2,
-  HardDrive as HardDrive3,
+  HardDrive as HardDrive4,
   History as History2,
-  Network,
+  Network as Network2,
   ScrollText as ScrollText2,
   Server as Server2,
   Settings,
@@ -3277,8 +3277,8 @@ async function patchEntry(seen, what, entryIn2, patch) {
   return api.patch(url`/documents/${seen.path}`, patch, { revision: present.revision });
 }
 var storeSecret = (name, value) => api.put(url`/secrets/${name}`, { value: toBase64(value) });
-var withSecret = (name, command2) => name ? `${clusterctl("node", "secret", "set", name)}
-${command2}` : command2;
+var withSecret = (name, command3) => name ? `${clusterctl("node", "secret", "set", name)}
+${command3}` : command3;
 
 // src/screens/ha/rules.tsx
 import { Fragment as Fragment24, jsx as jsx35, jsxs as jsxs31 } from "./lib-preact-3d10af82.js";
@@ -3465,11 +3465,11 @@ var MOVE_COLUMNS = [
   { title: "Downtime", right: true, cell: (move2) => duration(move2.down_ms) }
 ];
 function Stuck({ title, rows }) {
-  const columns4 = [
+  const columns5 = [
     { title: "VM", cell: vmLink },
     { title: "Why", wrap: true, width: "75%", cell: (row) => /* @__PURE__ */ jsx36(Prose, { text: capitalize(row.why) }) }
   ];
-  return rows.length > 0 ? /* @__PURE__ */ jsx36(Card, { title, flush: true, children: /* @__PURE__ */ jsx36(Table, { label: title, rows, columns: columns4, rowKey: (row) => row.vm }) }) : null;
+  return rows.length > 0 ? /* @__PURE__ */ jsx36(Card, { title, flush: true, children: /* @__PURE__ */ jsx36(Table, { label: title, rows, columns: columns5, rowKey: (row) => row.vm }) }) : null;
 }
 function Outcome({ forecast }) {
   const { moves, down, stay } = forecast;
@@ -4276,17 +4276,17 @@ var overlayWords = ({ subnet, subnet6, domain, nat, reach_storage, encrypt }) =>
   ["--kind", "overlay", option("--subnet", subnet), option("--subnet6", subnet6), option("--domain", domain)],
   [!nat && "--nat=false", reach_storage && "--reach-storage", encrypt && "--encrypt"]
 ];
-var bridgeWords = ({ bridge, uplink, uplinks, vlan }) => [
-  [option("--bridge", bridge), option("--uplink", uplink)],
+var bridgeWords = ({ bridge: bridge2, uplink, uplinks, vlan }) => [
+  [option("--bridge", bridge2), option("--uplink", uplink)],
   differing(uplinks).map(([node, nic]) => ["--node-uplink", `${node}=${nic}`]),
   option("--vlan", vlan)
 ];
-function requestOf({ name, kind, mtu, subnet, subnet6, domain, nat, encrypt, bridge, uplink, ...more }) {
+function requestOf({ name, kind, mtu, subnet, subnet6, domain, nat, encrypt, bridge: bridge2, uplink, ...more }) {
   const common = { name, mtu: numberOrAbsent(mtu) };
   const overlay = { subnet, subnet6, domain, nat, reach_storage: more.reach_storage, encrypt };
   if (kind === "overlay") return { network: { ...common, kind, ...overlay } };
   const uplinks = Object.fromEntries(differing(more.uplinks));
-  return { network: { ...common, bridge, uplink, uplinks, vlan: numberOrAbsent(more.vlan) }, force: more.force };
+  return { network: { ...common, bridge: bridge2, uplink, uplinks, vlan: numberOrAbsent(more.vlan) }, force: more.force };
 }
 var createNetwork = () => action({
   label: "Create network",
@@ -4381,7 +4381,7 @@ var NIC_COLUMNS = [
 ];
 function Forwards({ network, nics }) {
   const key = ({ port, protocol }) => `${port}/${protocol}`;
-  const columns4 = [
+  const columns5 = [
     { title: "Node port", sort: (it) => it.port, cell: key },
     { title: "VM", sort: (it) => it.vm, cell: vmLink2 },
     { title: "VM port", cell: (it) => it.to_port },
@@ -4392,7 +4392,7 @@ function Forwards({ network, nics }) {
     {
       label: "Port forwards",
       rows: network.forwards,
-      columns: columns4,
+      columns: columns5,
       rowKey: key,
       sortBy: "Node port",
       empty: /* @__PURE__ */ jsx47(Empty, { icon: ArrowRightLeft, title: "No port is forwarded" })
@@ -5098,47 +5098,173 @@ function Checks({ name }) {
   ] });
 }
 
-// src/screens/nodes/links.tsx
-import { jsx as jsx54 } from "./lib-preact-3d10af82.js";
-var TONES = { up: "ok", down: "danger" };
+// src/screens/nodes/disks.tsx
+import { HardDrive } from "./lib-lucide-a0a83696.js";
+import { Fragment as Fragment38, jsx as jsx54, jsxs as jsxs49 } from "./lib-preact-3d10af82.js";
+var TONES = { worn: "warn", failing: "danger", unknown: "neutral" };
+var isUnused = (disk) => !disk.usage && !disk.obstacle;
+var usageOf = (disk) => disk.mount_points.includes("/") ? "System" : isUnused(disk) ? "Unused" : disk.usage || "\u2013";
+var notesOf = ({ smart, obstacle }) => capitalize([...smart?.findings ?? [], smart?.note, obstacle].filter(Boolean).join("; ")) || "\u2013";
+var figure = (value, unit) => value === void 0 ? "\u2013" : `${value}${unit}`;
 var COLUMNS9 = [
+  { title: "Device", cell: (disk) => /* @__PURE__ */ jsx54("span", { class: "mono", children: disk.name }) },
+  { title: "ID", wideOnly: true, cell: (disk) => /* @__PURE__ */ jsx54("span", { class: "mono", children: disk.id || "\u2013" }) },
+  { title: "Model", wideOnly: true, cell: (disk) => disk.model || "\u2013" },
+  { title: "Size", right: true, cell: (disk) => bytes(disk.size_bytes) },
+  { title: "Use", wideOnly: true, cell: usageOf },
+  {
+    title: "Health",
+    cell: ({ smart }) => smart ? /* @__PURE__ */ jsx54(Status, { state: smart.health, tone: TONES[smart.health], label: smart.health === "ok" ? "OK" : void 0 }) : "\u2013"
+  },
+  { title: "Wear", right: true, wideOnly: true, cell: ({ smart }) => figure(smart?.wear_percent, "%") },
+  { title: "Temperature", right: true, wideOnly: true, cell: ({ smart }) => figure(smart?.temperature_celsius, " \xB0C") },
+  { title: "Notes", wideOnly: true, wrap: true, cell: (disk) => /* @__PURE__ */ jsx54(Prose, { text: notesOf(disk) }) }
+];
+function Disks({ name }) {
+  const resource = useResource(url`/node-disks?node=${name}`, { everyMs: 3e4 });
+  return /* @__PURE__ */ jsxs49(Fragment38, { children: [
+    /* @__PURE__ */ jsx54(Card, { flush: true, children: /* @__PURE__ */ jsx54(Loaded, { from: resource, children: ({ disks }) => /* @__PURE__ */ jsx54(
+      Table,
+      {
+        label: `Disks of ${name}`,
+        rows: disks,
+        columns: COLUMNS9,
+        rowKey: (disk) => disk.name,
+        empty: /* @__PURE__ */ jsx54(Empty, { icon: HardDrive, title: `No disk was found on ${name}` })
+      }
+    ) }) }),
+    /* @__PURE__ */ jsx54(Command, { text: clusterctl("node", "disk", "list", name) })
+  ] });
+}
+
+// src/screens/nodes/links.tsx
+import { jsx as jsx55 } from "./lib-preact-3d10af82.js";
+var TONES2 = { up: "ok", down: "danger" };
+var COLUMNS10 = [
   { title: "Link", cell: (link) => link.name },
-  { title: "Address", cell: (link) => /* @__PURE__ */ jsx54("span", { class: "mono", children: link.address }) },
+  { title: "Address", cell: (link) => /* @__PURE__ */ jsx55("span", { class: "mono", children: link.address }) },
   { title: "Interface", wideOnly: true, cell: (link) => link.interface || "\u2013" },
-  { title: "State", cell: (link) => /* @__PURE__ */ jsx54(Status, { state: link.state, tone: TONES[link.state] }) },
+  { title: "State", cell: (link) => /* @__PURE__ */ jsx55(Status, { state: link.state, tone: TONES2[link.state] }) },
   { title: "No answer from", wideOnly: true, cell: (link) => [...link.down, ...link.silent].join(", ") || "\u2013" },
   { title: "Replaces a link to", wideOnly: true, cell: (link) => link.carries.join(", ") || "\u2013" }
 ];
 function Links({ links }) {
-  return /* @__PURE__ */ jsx54(Card, { title: "Cluster links", flush: true, children: /* @__PURE__ */ jsx54(Table, { label: "Cluster links", rows: links, columns: COLUMNS9, rowKey: (link) => link.name }) });
+  return /* @__PURE__ */ jsx55(Card, { title: "Cluster links", flush: true, children: /* @__PURE__ */ jsx55(Table, { label: "Cluster links", rows: links, columns: COLUMNS10, rowKey: (link) => link.name }) });
+}
+
+// src/screens/nodes/network.tsx
+import { Check as Check4, Network, Pencil as Pencil6, Undo2 as Undo24 } from "./lib-lucide-a0a83696.js";
+import { Fragment as Fragment39, jsx as jsx56, jsxs as jsxs50 } from "./lib-preact-3d10af82.js";
+var POLL_MS = 2e3;
+var TRIAL = "The node is offline for a few seconds. The change is rolled back unless you confirm it within 2 minutes.";
+var command2 = (node, ...words2) => clusterctl("node", "network", words2, "--node", node);
+var isOpen = ({ change: change3 }) => ["applying", "pending", "finishing"].includes(change3);
+var bridge = (network, port) => action({
+  label: "Bridge",
+  title: `Put ${port.name} into a bridge`,
+  icon: Network,
+  needs: "HostNetworks.Bridge",
+  when: !isOpen(network) && !port.master && ["ethernet", "bond"].includes(port.kind),
+  description: `The bridge takes over the addresses of ${port.name}. ${TRIAL}`,
+  initial: { name: "br0" },
+  form: (form) => /* @__PURE__ */ jsx56(TextField, { label: "Bridge name", required: true, mono: true, ...form.bind("name") }),
+  command: ({ name }) => command2(network.node, "bridge", port.name, "--name", name),
+  run: ({ name }) => api.post(url`/nodes/${network.node}/network/bridge`, { interface: port.name, name })
+});
+var edit = (network) => action({
+  label: "Edit",
+  title: `Edit the network of ${network.node}`,
+  submit: "Apply",
+  icon: Pencil6,
+  needs: "HostNetworks.Apply",
+  when: !isOpen(network),
+  description: TRIAL,
+  wide: true,
+  initial: { document: network.document },
+  form: (form) => /* @__PURE__ */ jsx56(TomlEditor, { label: "Network document", ...form.bind("document") }),
+  command: ({ document: document2 }) => withInput(command2(network.node, "apply", "-f", "-"), document2),
+  run: ({ document: document2 }) => api.put(url`/nodes/${network.node}/network`, { document: document2 })
+});
+var decide = ({ node }) => [
+  action({
+    label: "Confirm",
+    title: `Confirm the network of ${node}`,
+    icon: Check4,
+    needs: "HostNetworks.Confirm",
+    command: () => command2(node, "confirm"),
+    run: () => api.post(url`/nodes/${node}/network/confirm`)
+  }),
+  action({
+    label: "Roll back",
+    title: `Roll back the network of ${node}`,
+    icon: Undo24,
+    needs: "HostNetworks.Rollback",
+    command: () => command2(node, "rollback"),
+    run: () => api.post(url`/nodes/${node}/network/rollback`)
+  })
+];
+var columns2 = (network) => [
+  { title: "Interface", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx56("span", { class: "mono", children: it.name }) },
+  { title: "Kind", cell: (it) => it.kind },
+  { title: "State", cell: (it) => it.state },
+  { title: "Port of", wideOnly: true, cell: (it) => it.master || "\u2013" },
+  { title: "MTU", right: true, wideOnly: true, cell: (it) => it.mtu },
+  { title: "Addresses", cell: (it) => /* @__PURE__ */ jsx56("span", { class: "mono", children: it.addresses.join(", ") || "\u2013" }) },
+  { title: "Actions", right: true, cell: (it) => /* @__PURE__ */ jsx56(ActionButton, { small: true, action: bridge(network, it) }) }
+];
+function NodeNetwork({ name }) {
+  const resource = useResource(url`/nodes/${name}/network`, { everyMs: POLL_MS });
+  return /* @__PURE__ */ jsx56(Loaded, { from: resource, children: (network) => /* @__PURE__ */ jsxs50(Fragment39, { children: [
+    network.change === "applying" && /* @__PURE__ */ jsx56(Notice, { children: "A network change is being applied." }),
+    network.change === "pending" && /* @__PURE__ */ jsx56(Notice, { tone: "warn", title: "A network change awaits confirmation", children: /* @__PURE__ */ jsxs50("div", { class: "stack tight", children: [
+      /* @__PURE__ */ jsxs50("p", { children: [
+        "It is rolled back in ",
+        network.seconds_left,
+        " s. Check that you can still log in to the node."
+      ] }),
+      /* @__PURE__ */ jsx56("div", { class: "row wrap", children: /* @__PURE__ */ jsx56(ActionBar, { actions: decide(network) }) })
+    ] }) }),
+    network.change === "rolled-back" && /* @__PURE__ */ jsx56(Notice, { tone: "warn", title: "The last network change was rolled back", children: network.log }),
+    /* @__PURE__ */ jsx56(Card, { title: "Interfaces", flush: true, actions: /* @__PURE__ */ jsx56(ActionButton, { small: true, action: edit(network) }), children: /* @__PURE__ */ jsx56(
+      Table,
+      {
+        label: `Interfaces of ${name}`,
+        rows: network.interfaces,
+        columns: columns2(network),
+        rowKey: (it) => it.name,
+        sortBy: "Interface",
+        empty: /* @__PURE__ */ jsx56(Empty, { icon: Network, title: "No interfaces" })
+      }
+    ) })
+  ] }) });
 }
 
 // src/screens/nodes/node.tsx
-import { Fragment as Fragment38, jsx as jsx55, jsxs as jsxs49 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment40, jsx as jsx57, jsxs as jsxs51 } from "./lib-preact-3d10af82.js";
 var VM_COLUMNS = [
   {
     title: "VM",
     sort: (vm) => vm.name,
-    cell: (vm) => /* @__PURE__ */ jsxs49("span", { class: "row", children: [
-      /* @__PURE__ */ jsx55("a", { class: "name", href: url`/vms/${vm.name}`, children: vm.name }),
-      vm.ha && /* @__PURE__ */ jsx55(Badge, { children: "HA" })
+    cell: (vm) => /* @__PURE__ */ jsxs51("span", { class: "row", children: [
+      /* @__PURE__ */ jsx57("a", { class: "name", href: url`/vms/${vm.name}`, children: vm.name }),
+      vm.ha && /* @__PURE__ */ jsx57(Badge, { children: "HA" })
     ] })
   },
-  { title: "State", sort: (vm) => vm.phase, cell: (vm) => /* @__PURE__ */ jsx55(Status, { state: stateOf(vm) }) },
-  { title: "Tags", wideOnly: true, cell: (vm) => /* @__PURE__ */ jsx55(Tags, { tags: vm.tags.slice(0, 3) }) },
+  { title: "State", sort: (vm) => vm.phase, cell: (vm) => /* @__PURE__ */ jsx57(Status, { state: stateOf(vm) }) },
+  { title: "Tags", wideOnly: true, cell: (vm) => /* @__PURE__ */ jsx57(Tags, { tags: vm.tags.slice(0, 3) }) },
   {
     title: "CPU",
     width: "20%",
     wideOnly: true,
     sort: (vm) => (vm.usage?.cpu_milli ?? -1) / vm.cpus,
-    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx55(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
+    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx57(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
   },
   { title: "vCPUs", right: true, wideOnly: true, sort: (vm) => vm.cpus, cell: (vm) => vm.cpus },
   { title: "Memory", right: true, sort: (vm) => vm.memory_bytes, cell: (vm) => bytes(vm.memory_bytes) }
 ];
 function NodeVms({ name }) {
   const resource = useVms(USAGE_MS);
-  return /* @__PURE__ */ jsx55(Card, { flush: true, children: /* @__PURE__ */ jsx55(Loaded, { from: resource, children: ({ vms: vms2 }) => /* @__PURE__ */ jsx55(
+  return /* @__PURE__ */ jsx57(Card, { flush: true, children: /* @__PURE__ */ jsx57(Loaded, { from: resource, children: ({ vms: vms2 }) => /* @__PURE__ */ jsx57(
     Table,
     {
       label: `VMs on ${name}`,
@@ -5147,7 +5273,7 @@ function NodeVms({ name }) {
       rowKey: (vm) => vm.name,
       href: (vm) => url`/vms/${vm.name}`,
       sortBy: "VM",
-      empty: /* @__PURE__ */ jsx55(Empty, { icon: Monitor2, title: `No VM is on ${name}` })
+      empty: /* @__PURE__ */ jsx57(Empty, { icon: Monitor2, title: `No VM is on ${name}` })
     }
   ) }) });
 }
@@ -5158,48 +5284,48 @@ function Summary({ node }) {
   const levels = useDocument(`nodes/${name}.toml`).data?.value?.fencing ?? [];
   const assignable = memory * (node.memory_overcommit || 100) / 100;
   const labels = Object.entries(node.labels).map(([key, value]) => `${key}=${value}`);
-  return /* @__PURE__ */ jsxs49(Fragment38, { children: [
-    /* @__PURE__ */ jsxs49("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx55(
+  return /* @__PURE__ */ jsxs51(Fragment40, { children: [
+    /* @__PURE__ */ jsxs51("div", { class: "grid small", children: [
+      /* @__PURE__ */ jsx57(
         Stat,
         {
           label: "CPU",
           icon: Cpu,
           value: usage ? percent(usage.cpu_milli, 1e3 * cpus) : "\u2013",
           unit: `of ${plural(cpus, "CPU")}`,
-          children: usage && /* @__PURE__ */ jsx55(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" })
+          children: usage && /* @__PURE__ */ jsx57(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" })
         }
       ),
-      /* @__PURE__ */ jsx55(
+      /* @__PURE__ */ jsx57(
         Stat,
         {
           label: "Memory in use",
           icon: MemoryStick,
           value: usage ? bytes(usage.memory_used_bytes) : "\u2013",
           unit: `of ${bytes(memory)}`,
-          children: usage && /* @__PURE__ */ jsx55(Meter, { label: "Memory in use", value: usage.memory_used_bytes, max: memory })
+          children: usage && /* @__PURE__ */ jsx57(Meter, { label: "Memory in use", value: usage.memory_used_bytes, max: memory })
         }
       ),
-      /* @__PURE__ */ jsx55(Stat, { label: "Reserved by VMs", icon: PieChart, value: bytes(node.memory_reserved_bytes), children: /* @__PURE__ */ jsx55(Meter, { label: "Reserved by VMs", value: node.memory_reserved_bytes, max: assignable }) }),
-      /* @__PURE__ */ jsx55(Stat, { label: "VMs", icon: Monitor2, value: node.vms.length, href: url`/nodes/${name}/vms` })
+      /* @__PURE__ */ jsx57(Stat, { label: "Reserved by VMs", icon: PieChart, value: bytes(node.memory_reserved_bytes), children: /* @__PURE__ */ jsx57(Meter, { label: "Reserved by VMs", value: node.memory_reserved_bytes, max: assignable }) }),
+      /* @__PURE__ */ jsx57(Stat, { label: "VMs", icon: Monitor2, value: node.vms.length, href: url`/nodes/${name}/vms` })
     ] }),
-    usage && /* @__PURE__ */ jsx55(UsageGraphs, { path: url`/nodes/${name}/usage`, cpus, memoryBytes: memory }),
-    /* @__PURE__ */ jsxs49("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx55(Card, { title: "Details", children: /* @__PURE__ */ jsx55(
+    usage && /* @__PURE__ */ jsx57(UsageGraphs, { path: url`/nodes/${name}/usage`, cpus, memoryBytes: memory }),
+    /* @__PURE__ */ jsxs51("div", { class: "grid", children: [
+      /* @__PURE__ */ jsx57(Card, { title: "Details", children: /* @__PURE__ */ jsx57(
         Facts,
         {
           items: [
-            ["Address", /* @__PURE__ */ jsx55("span", { class: "mono", children: node.api_address })],
+            ["Address", /* @__PURE__ */ jsx57("span", { class: "mono", children: node.api_address })],
             ["Version", node.version],
             ["Uptime", usage && duration(1e3 * usage.uptime_s)],
             ["Virtualization", KVM[node.kvm] ?? node.kvm],
             ["Saved by KSM", !!usage?.ksm_saved_bytes && bytes(usage.ksm_saved_bytes)],
-            ["Labels", labels.length > 0 && /* @__PURE__ */ jsx55(Tags, { tags: labels })],
+            ["Labels", labels.length > 0 && /* @__PURE__ */ jsx57(Tags, { tags: labels })],
             ["Notes", node.notes]
           ]
         }
       ) }),
-      /* @__PURE__ */ jsx55(Card, { title: "Fencing", actions: levels.length > 0 && /* @__PURE__ */ jsx55(ActionButton, { small: true, action: testFencing(node) }), children: /* @__PURE__ */ jsx55(
+      /* @__PURE__ */ jsx57(Card, { title: "Fencing", actions: levels.length > 0 && /* @__PURE__ */ jsx57(ActionButton, { small: true, action: testFencing(node) }), children: /* @__PURE__ */ jsx57(
         Facts,
         {
           items: [
@@ -5214,7 +5340,7 @@ function Summary({ node }) {
         }
       ) })
     ] }),
-    node.links.length > 0 && /* @__PURE__ */ jsx55(Links, { links: node.links })
+    node.links.length > 0 && /* @__PURE__ */ jsx57(Links, { links: node.links })
   ] });
 }
 function NodePage({ name, tab = "" }) {
@@ -5223,32 +5349,36 @@ function NodePage({ name, tab = "" }) {
   const tabs = [
     { id: "", label: "Summary" },
     { id: "vms", label: "VMs", count: node?.vms.length },
+    { id: "disks", label: "Disks" },
     ...can("Nodes.Check") ? [{ id: "checks", label: "Checks" }] : [],
     { id: "firewall", label: "Firewall" },
+    ...can("HostNetworks.Show") ? [{ id: "network", label: "Network" }] : [],
     { id: "events", label: "Events" }
   ].map((it) => ({ ...it, href: url`/nodes/${name}` + (it.id && `/${it.id}`) }));
   const current = tabs.some(({ id }) => id === tab) ? tab : "";
-  return /* @__PURE__ */ jsxs49(Fragment38, { children: [
-    /* @__PURE__ */ jsx55(
+  return /* @__PURE__ */ jsxs51(Fragment40, { children: [
+    /* @__PURE__ */ jsx57(
       PageHeader,
       {
         title: name,
         back: { label: "Nodes", href: "/nodes" },
-        badges: node && /* @__PURE__ */ jsxs49(Fragment38, { children: [
-          /* @__PURE__ */ jsx55(NodeState, { node }),
-          node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx55(Badge, { children: "Leader" })
+        badges: node && /* @__PURE__ */ jsxs51(Fragment40, { children: [
+          /* @__PURE__ */ jsx57(NodeState, { node }),
+          node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx57(Badge, { children: "Leader" })
         ] }),
-        children: node && /* @__PURE__ */ jsx55(ActionBar, { actions: nodeActions(node) })
+        children: node && /* @__PURE__ */ jsx57(ActionBar, { actions: nodeActions(node) })
       }
     ),
-    /* @__PURE__ */ jsx55(Loaded, { from: resource, children: (node2) => /* @__PURE__ */ jsxs49(Fragment38, { children: [
-      node2.troubles.map((trouble) => /* @__PURE__ */ jsx55(Notice, { tone: "warn", children: capitalize(trouble) }, trouble)),
-      /* @__PURE__ */ jsx55(Tabs, { current, tabs }),
-      current === "" && /* @__PURE__ */ jsx55(Summary, { node: node2 }),
-      current === "vms" && /* @__PURE__ */ jsx55(NodeVms, { name: node2.name }),
-      current === "checks" && /* @__PURE__ */ jsx55(Checks, { name: node2.name }),
-      current === "firewall" && /* @__PURE__ */ jsx55(FirewallTab, { id: `node/${node2.name}` }),
-      current === "events" && /* @__PURE__ */ jsx55(HaEvents, { subject: node2.name })
+    /* @__PURE__ */ jsx57(Loaded, { from: resource, children: (node2) => /* @__PURE__ */ jsxs51(Fragment40, { children: [
+      node2.troubles.map((trouble) => /* @__PURE__ */ jsx57(Notice, { tone: "warn", children: capitalize(trouble) }, trouble)),
+      /* @__PURE__ */ jsx57(Tabs, { current, tabs }),
+      current === "" && /* @__PURE__ */ jsx57(Summary, { node: node2 }),
+      current === "vms" && /* @__PURE__ */ jsx57(NodeVms, { name: node2.name }),
+      current === "disks" && /* @__PURE__ */ jsx57(Disks, { name: node2.name }),
+      current === "checks" && /* @__PURE__ */ jsx57(Checks, { name: node2.name }),
+      current === "firewall" && /* @__PURE__ */ jsx57(FirewallTab, { id: `node/${node2.name}` }),
+      current === "network" && /* @__PURE__ */ jsx57(NodeNetwork, { name: node2.name }),
+      current === "events" && /* @__PURE__ */ jsx57(HaEvents, { subject: node2.name })
     ] }) })
   ] });
 }
@@ -5258,7 +5388,7 @@ import { Download, SearchX } from "./lib-lucide-a0a83696.js";
 
 // src/screens/reference/schema.tsx
 import { useState as useState17 } from "./lib-preact-3d10af82.js";
-import { jsx as jsx56, jsxs as jsxs50 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx58, jsxs as jsxs52 } from "./lib-preact-3d10af82.js";
 var nameOf = ($ref) => $ref.replace(/.*\//, "");
 function typeOf(schema) {
   const { $ref, items, additionalProperties: values, anyOf = schema.oneOf } = schema;
@@ -5285,27 +5415,27 @@ function FieldRow({ field: { name, schema, note, description }, all }) {
   const [open2, setOpen] = useState17(false);
   const nested = fieldsOf(schema, all);
   const words2 = schema.$ref && inner(schema, all).enum?.join(" | ");
-  return /* @__PURE__ */ jsxs50("li", { children: [
-    /* @__PURE__ */ jsx56("code", { class: "name", children: name }),
+  return /* @__PURE__ */ jsxs52("li", { children: [
+    /* @__PURE__ */ jsx58("code", { class: "name", children: name }),
     " ",
-    /* @__PURE__ */ jsx56("span", { class: "muted", children: [words2 || typeOf(schema), note].filter(Boolean).join(", ") }),
-    /* @__PURE__ */ jsx56("p", { children: /* @__PURE__ */ jsx56(Prose, { text: description }) }),
-    nested.length > 0 && /* @__PURE__ */ jsxs50("details", { onToggle: (event) => setOpen(event.currentTarget.open), children: [
-      /* @__PURE__ */ jsxs50("summary", { children: [
+    /* @__PURE__ */ jsx58("span", { class: "muted", children: [words2 || typeOf(schema), note].filter(Boolean).join(", ") }),
+    /* @__PURE__ */ jsx58("p", { children: /* @__PURE__ */ jsx58(Prose, { text: description }) }),
+    nested.length > 0 && /* @__PURE__ */ jsxs52("details", { onToggle: (event) => setOpen(event.currentTarget.open), children: [
+      /* @__PURE__ */ jsxs52("summary", { children: [
         "Fields of ",
         name
       ] }),
-      open2 && /* @__PURE__ */ jsx56(Fields2, { fields: nested, all })
+      open2 && /* @__PURE__ */ jsx58(Fields2, { fields: nested, all })
     ] })
   ] });
 }
 function Fields2({ fields, all }) {
-  return /* @__PURE__ */ jsx56("ul", { class: "schema", children: fields.map((field) => /* @__PURE__ */ jsx56(FieldRow, { field, all }, field.name)) });
+  return /* @__PURE__ */ jsx58("ul", { class: "schema", children: fields.map((field) => /* @__PURE__ */ jsx58(FieldRow, { field, all }, field.name)) });
 }
 
 // src/screens/reference/page.tsx
-import { Fragment as Fragment39, jsx as jsx57, jsxs as jsxs51 } from "./lib-preact-3d10af82.js";
-var TONES2 = {
+import { Fragment as Fragment41, jsx as jsx59, jsxs as jsxs53 } from "./lib-preact-3d10af82.js";
+var TONES3 = {
   GET: "info",
   POST: "ok",
   PUT: "warn",
@@ -5326,35 +5456,35 @@ function curl({ method, path, operation }) {
 function Body({ title, content, all }) {
   const [first] = Object.values(content);
   const fields = first ? fieldsOf(first["x-event"] ?? first.schema, all) : [];
-  return /* @__PURE__ */ jsxs51("div", { class: "stack tight", children: [
-    /* @__PURE__ */ jsxs51("h3", { children: [
+  return /* @__PURE__ */ jsxs53("div", { class: "stack tight", children: [
+    /* @__PURE__ */ jsxs53("h3", { children: [
       title,
       " ",
-      /* @__PURE__ */ jsx57("span", { class: "muted mono", children: Object.keys(content).join(", ") })
+      /* @__PURE__ */ jsx59("span", { class: "muted mono", children: Object.keys(content).join(", ") })
     ] }),
-    fields.length > 0 && /* @__PURE__ */ jsx57(Fields2, { fields, all })
+    fields.length > 0 && /* @__PURE__ */ jsx59(Fields2, { fields, all })
   ] });
 }
 function Details3({ route, all }) {
   const { description, parameters, requestBody, responses, ...operation } = route.operation;
-  return /* @__PURE__ */ jsxs51(Fragment39, { children: [
-    /* @__PURE__ */ jsxs51("div", { children: [
-      /* @__PURE__ */ jsx57("p", { children: /* @__PURE__ */ jsx57(Prose, { text: description }) }),
-      /* @__PURE__ */ jsxs51("p", { class: "hint", children: [
+  return /* @__PURE__ */ jsxs53(Fragment41, { children: [
+    /* @__PURE__ */ jsxs53("div", { children: [
+      /* @__PURE__ */ jsx59("p", { children: /* @__PURE__ */ jsx59(Prose, { text: description }) }),
+      /* @__PURE__ */ jsxs53("p", { class: "hint", children: [
         "Role: ",
         operation["x-role"],
         " \xB7 gRPC call: ",
-        /* @__PURE__ */ jsx57("code", { children: operation["x-call"] })
+        /* @__PURE__ */ jsx59("code", { children: operation["x-call"] })
       ] })
     ] }),
-    !operation["x-websocket"] && /* @__PURE__ */ jsx57(CodeBlock, { text: curl(route), copyLabel: "Copy example" }),
-    parameters.length > 0 && /* @__PURE__ */ jsxs51("div", { class: "stack tight", children: [
-      /* @__PURE__ */ jsx57("h3", { children: "Parameters" }),
-      /* @__PURE__ */ jsx57(Fields2, { fields: parameters.map((it) => ({ ...it, note: `in the ${it.in}` })), all })
+    !operation["x-websocket"] && /* @__PURE__ */ jsx59(CodeBlock, { text: curl(route), copyLabel: "Copy example" }),
+    parameters.length > 0 && /* @__PURE__ */ jsxs53("div", { class: "stack tight", children: [
+      /* @__PURE__ */ jsx59("h3", { children: "Parameters" }),
+      /* @__PURE__ */ jsx59(Fields2, { fields: parameters.map((it) => ({ ...it, note: `in the ${it.in}` })), all })
     ] }),
-    requestBody && /* @__PURE__ */ jsx57(Body, { title: "Request", content: requestBody.content, all }),
+    requestBody && /* @__PURE__ */ jsx59(Body, { title: "Request", content: requestBody.content, all }),
     Object.entries(responses).map(
-      ([status, { content }]) => content && /* @__PURE__ */ jsx57(Body, { title: `Answer ${status}`, content, all }, status)
+      ([status, { content }]) => content && /* @__PURE__ */ jsx59(Body, { title: `Answer ${status}`, content, all }, status)
     )
   ] });
 }
@@ -5363,57 +5493,57 @@ function Sections({ file }) {
   const words2 = query("q").toLowerCase().split(/\s+/);
   const matches2 = (...texts) => words2.every((word) => texts.join(" ").toLowerCase().includes(word));
   const routes = Object.entries(file.paths).flatMap(
-    ([path, methods]) => Object.keys(TONES2).flatMap((method) => {
+    ([path, methods]) => Object.keys(TONES3).flatMap((method) => {
       const operation = methods[method.toLowerCase()];
       return operation ? [{ method, path, operation }] : [];
     })
   ).filter(({ method, path, operation: it }) => matches2(method, path, it.summary, it["x-call"], ...it.tags));
   const documents = Object.keys(all).filter((name) => /.Document$/.test(name) && matches2(name));
-  if (routes.length + documents.length === 0) return /* @__PURE__ */ jsx57(Empty, { icon: SearchX, title: "No route matches" });
-  return /* @__PURE__ */ jsxs51(Fragment39, { children: [
+  if (routes.length + documents.length === 0) return /* @__PURE__ */ jsx59(Empty, { icon: SearchX, title: "No route matches" });
+  return /* @__PURE__ */ jsxs53(Fragment41, { children: [
     file.tags.map(({ name }) => {
       const own = routes.filter((route) => route.operation.tags.includes(name));
-      return own.length > 0 && /* @__PURE__ */ jsx57(Card, { title: name, flush: true, children: own.map((route) => /* @__PURE__ */ jsx57(
+      return own.length > 0 && /* @__PURE__ */ jsx59(Card, { title: name, flush: true, children: own.map((route) => /* @__PURE__ */ jsx59(
         Fold,
         {
-          summary: /* @__PURE__ */ jsxs51(Fragment39, { children: [
-            /* @__PURE__ */ jsx57(Badge, { tone: TONES2[route.method], children: route.operation["x-websocket"] ? "WS" : route.method }),
-            /* @__PURE__ */ jsx57("code", { class: "grow name", children: route.path }),
-            /* @__PURE__ */ jsx57("span", { class: "grow muted wide-only", children: route.operation.summary })
+          summary: /* @__PURE__ */ jsxs53(Fragment41, { children: [
+            /* @__PURE__ */ jsx59(Badge, { tone: TONES3[route.method], children: route.operation["x-websocket"] ? "WS" : route.method }),
+            /* @__PURE__ */ jsx59("code", { class: "grow name", children: route.path }),
+            /* @__PURE__ */ jsx59("span", { class: "grow muted wide-only", children: route.operation.summary })
           ] }),
-          children: () => /* @__PURE__ */ jsx57(Details3, { route, all })
+          children: () => /* @__PURE__ */ jsx59(Details3, { route, all })
         },
         route.method + route.path
       )) }, name);
     }),
-    documents.length > 0 && /* @__PURE__ */ jsx57(Card, { title: "Document schemas", flush: true, children: documents.map((name) => /* @__PURE__ */ jsx57(Fold, { summary: /* @__PURE__ */ jsx57("code", { class: "name", children: name }), children: () => /* @__PURE__ */ jsxs51(Fragment39, { children: [
-      /* @__PURE__ */ jsx57("p", { children: /* @__PURE__ */ jsx57(Prose, { text: capitalize(all[name]?.description ?? "") }) }),
-      /* @__PURE__ */ jsx57(Fields2, { fields: fieldsOf(all[name] ?? {}, all), all })
+    documents.length > 0 && /* @__PURE__ */ jsx59(Card, { title: "Document schemas", flush: true, children: documents.map((name) => /* @__PURE__ */ jsx59(Fold, { summary: /* @__PURE__ */ jsx59("code", { class: "name", children: name }), children: () => /* @__PURE__ */ jsxs53(Fragment41, { children: [
+      /* @__PURE__ */ jsx59("p", { children: /* @__PURE__ */ jsx59(Prose, { text: capitalize(all[name]?.description ?? "") }) }),
+      /* @__PURE__ */ jsx59(Fields2, { fields: fieldsOf(all[name] ?? {}, all), all })
     ] }) }, name)) })
   ] });
 }
 function ReferencePage() {
   const resource = useResource("/openapi.json");
-  return /* @__PURE__ */ jsxs51(Fragment39, { children: [
-    /* @__PURE__ */ jsx57(
+  return /* @__PURE__ */ jsxs53(Fragment41, { children: [
+    /* @__PURE__ */ jsx59(
       PageHeader,
       {
         title: "API reference",
-        description: /* @__PURE__ */ jsxs51(Fragment39, { children: [
+        description: /* @__PURE__ */ jsxs53(Fragment41, { children: [
           "The REST API at ",
-          /* @__PURE__ */ jsx57("code", { children: location.origin + API }),
+          /* @__PURE__ */ jsx59("code", { children: location.origin + API }),
           ". Send a ",
-          /* @__PURE__ */ jsx57("a", { href: "/account", children: "token" }),
+          /* @__PURE__ */ jsx59("a", { href: "/account", children: "token" }),
           " as",
           " ",
-          /* @__PURE__ */ jsx57("code", { children: "Authorization: Bearer SECRET" }),
+          /* @__PURE__ */ jsx59("code", { children: "Authorization: Bearer SECRET" }),
           "."
         ] }),
-        children: /* @__PURE__ */ jsx57(Button, { icon: Download, href: `${API}/openapi.json`, children: "openapi.json" })
+        children: /* @__PURE__ */ jsx59(Button, { icon: Download, href: `${API}/openapi.json`, children: "openapi.json" })
       }
     ),
-    /* @__PURE__ */ jsx57("div", { class: "row", children: /* @__PURE__ */ jsx57(SearchBox, { label: "Filter routes", value: query("q"), onChange: (text) => setQuery("q", text) }) }),
-    /* @__PURE__ */ jsx57(Loaded, { from: resource, children: (file) => /* @__PURE__ */ jsx57(Sections, { file }) })
+    /* @__PURE__ */ jsx59("div", { class: "row", children: /* @__PURE__ */ jsx59(SearchBox, { label: "Filter routes", value: query("q"), onChange: (text) => setQuery("q", text) }) }),
+    /* @__PURE__ */ jsx59(Loaded, { from: resource, children: (file) => /* @__PURE__ */ jsx59(Sections, { file }) })
   ] });
 }
 
@@ -5422,20 +5552,20 @@ import { GitCompare, KeyRound as KeyRound2, Trash2 as Trash210 } from "./lib-luc
 
 // src/screens/settings/certificates.tsx
 import { Ban, CircleCheck as CircleCheck2, Download as Download2, RefreshCw as RefreshCw2, RotateCcwKey } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment40, jsx as jsx58, jsxs as jsxs52 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment42, jsx as jsx60, jsxs as jsxs54 } from "./lib-preact-3d10af82.js";
 var SOURCES = { cluster: "The cluster's CA", file: "A file", acme: "ACME" };
 var LISTENERS = [
-  { title: "Node", cell: (it) => /* @__PURE__ */ jsx58("span", { class: "name", children: it.node }) },
+  { title: "Node", cell: (it) => /* @__PURE__ */ jsx60("span", { class: "name", children: it.node }) },
   {
     title: "State",
-    cell: ({ state, problems }) => /* @__PURE__ */ jsx58(Status, { state, tone: problems.length > 0 ? "warn" : state === "listening" ? "ok" : void 0 })
+    cell: ({ state, problems }) => /* @__PURE__ */ jsx60(Status, { state, tone: problems.length > 0 ? "warn" : state === "listening" ? "ok" : void 0 })
   },
   {
     title: "Address",
     wrap: true,
-    cell: ({ url: url2, problems }) => /* @__PURE__ */ jsxs52(Fragment40, { children: [
-      url2.startsWith("https://") && /* @__PURE__ */ jsx58("a", { href: url2, children: url2 }),
-      /* @__PURE__ */ jsx58("div", { class: "hint error", children: problems.join("; ") })
+    cell: ({ url: url2, problems }) => /* @__PURE__ */ jsxs54(Fragment42, { children: [
+      url2.startsWith("https://") && /* @__PURE__ */ jsx60("a", { href: url2, children: url2 }),
+      /* @__PURE__ */ jsx60("div", { class: "hint error", children: problems.join("; ") })
     ] })
   },
   { title: "Source", wideOnly: true, cell: ({ certificate }) => SOURCES[certificate?.source ?? ""] ?? "\u2013" },
@@ -5444,7 +5574,7 @@ var LISTENERS = [
     title: "Expires",
     right: true,
     wideOnly: true,
-    cell: ({ certificate }) => certificate && /* @__PURE__ */ jsx58(Time, { unixMs: 1e3 * certificate.expires_unix_s })
+    cell: ({ certificate }) => certificate && /* @__PURE__ */ jsx60(Time, { unixMs: 1e3 * certificate.expires_unix_s })
   }
 ];
 var renew = (node) => action({
@@ -5471,21 +5601,21 @@ var certificateActions = ({ kind, name, serial, state }) => kind === "node" && [
     run: () => api.post("/cluster/certificates/revoke", { what: serial })
   })
 ];
-var TONES3 = { valid: "ok", expiring: "warn", future: "warn", expired: "danger" };
+var TONES4 = { valid: "ok", expiring: "warn", future: "warn", expired: "danger" };
 var CERTIFICATES = [
-  { title: "Name", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx58("span", { class: "name", children: it.name }) },
+  { title: "Name", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx60("span", { class: "name", children: it.name }) },
   { title: "Kind", sort: (it) => it.kind, cell: ({ kind }) => kind === "ca" ? "CA" : capitalize(kind) },
   {
     title: "State",
-    cell: ({ state, trouble }) => /* @__PURE__ */ jsx58("span", { title: trouble, children: /* @__PURE__ */ jsx58(Status, { state, tone: trouble ? "warn" : TONES3[state] }) })
+    cell: ({ state, trouble }) => /* @__PURE__ */ jsx60("span", { title: trouble, children: /* @__PURE__ */ jsx60(Status, { state, tone: trouble ? "warn" : TONES4[state] }) })
   },
-  { title: "Serial number", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx58("span", { class: "mono muted", children: it.serial }) },
+  { title: "Serial number", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx60("span", { class: "mono muted", children: it.serial }) },
   {
     title: "Expires",
     right: true,
     wideOnly: true,
     sort: (it) => it.expires_unix_s,
-    cell: (it) => /* @__PURE__ */ jsx58(Time, { unixMs: 1e3 * it.expires_unix_s })
+    cell: (it) => /* @__PURE__ */ jsx60(Time, { unixMs: 1e3 * it.expires_unix_s })
   },
   actionColumn((it) => `${it.kind} ${it.name}`, certificateActions)
 ];
@@ -5531,36 +5661,36 @@ function Certificates() {
   const ca = useResource("/cluster/ca", { everyMs: 5e3 });
   const listed = can("Membership.ListCertificates");
   const certificates = useResource(listed && "/cluster/certificates", options3);
-  return /* @__PURE__ */ jsxs52(Fragment40, { children: [
-    /* @__PURE__ */ jsx58(Card, { title: "HTTPS", description: "Each node's address and certificate are set in its node-agent.toml.", flush: true, children: /* @__PURE__ */ jsx58(Loaded, { from: listeners, children: (list) => /* @__PURE__ */ jsx58(Table, { label: "HTTPS", rows: list.listeners, columns: LISTENERS, rowKey: (it) => it.node }) }) }),
-    /* @__PURE__ */ jsx58(Card, { title: "Certificate authority", actions: ca.data && /* @__PURE__ */ jsx58(ActionBar, { actions: caActions(ca.data) }), children: /* @__PURE__ */ jsx58(Loaded, { from: ca, children: ({ phase, fingerprint, expires_unix_s, waiting_for }) => /* @__PURE__ */ jsxs52(Fragment40, { children: [
-      phase !== "stable" && /* @__PURE__ */ jsx58(Notice, { title: `A rotation is in the phase ${phase}`, children: phase === "renewed" ? "Renew each client with clusterctl context renew, then finish the rotation." : waiting_for.length > 0 && `Waiting for ${waiting_for.join("; ")}.` }),
-      /* @__PURE__ */ jsx58(
+  return /* @__PURE__ */ jsxs54(Fragment42, { children: [
+    /* @__PURE__ */ jsx60(Card, { title: "HTTPS", description: "Each node's address and certificate are set in its node-agent.toml.", flush: true, children: /* @__PURE__ */ jsx60(Loaded, { from: listeners, children: (list) => /* @__PURE__ */ jsx60(Table, { label: "HTTPS", rows: list.listeners, columns: LISTENERS, rowKey: (it) => it.node }) }) }),
+    /* @__PURE__ */ jsx60(Card, { title: "Certificate authority", actions: ca.data && /* @__PURE__ */ jsx60(ActionBar, { actions: caActions(ca.data) }), children: /* @__PURE__ */ jsx60(Loaded, { from: ca, children: ({ phase, fingerprint, expires_unix_s, waiting_for }) => /* @__PURE__ */ jsxs54(Fragment42, { children: [
+      phase !== "stable" && /* @__PURE__ */ jsx60(Notice, { title: `A rotation is in the phase ${phase}`, children: phase === "renewed" ? "Renew each client with clusterctl context renew, then finish the rotation." : waiting_for.length > 0 && `Waiting for ${waiting_for.join("; ")}.` }),
+      /* @__PURE__ */ jsx60(
         Facts,
         {
           items: [
-            ["SHA-256", /* @__PURE__ */ jsx58("span", { class: "mono", children: fingerprint })],
+            ["SHA-256", /* @__PURE__ */ jsx60("span", { class: "mono", children: fingerprint })],
             ["Expires", dateTime(1e3 * expires_unix_s)]
           ]
         }
       )
     ] }) }) }),
-    listed && /* @__PURE__ */ jsx58(
+    listed && /* @__PURE__ */ jsx60(
       Card,
       {
         title: "Certificates of nodes and clients",
         description: "Nodes renew theirs automatically.",
         flush: true,
-        actions: /* @__PURE__ */ jsx58(ActionBar, { actions: [renew()] }),
-        children: /* @__PURE__ */ jsx58(Loaded, { from: certificates, children: (list) => /* @__PURE__ */ jsx58(Table, { label: "Certificates", rows: list.certificates, columns: CERTIFICATES, rowKey: (it) => it.serial }) })
+        actions: /* @__PURE__ */ jsx60(ActionBar, { actions: [renew()] }),
+        children: /* @__PURE__ */ jsx60(Loaded, { from: certificates, children: (list) => /* @__PURE__ */ jsx60(Table, { label: "Certificates", rows: list.certificates, columns: CERTIFICATES, rowKey: (it) => it.serial }) })
       }
     )
   ] });
 }
 
 // src/screens/settings/general.tsx
-import { Pencil as Pencil6 } from "./lib-lucide-a0a83696.js";
-import { jsx as jsx59, jsxs as jsxs53 } from "./lib-preact-3d10af82.js";
+import { Pencil as Pencil7 } from "./lib-lucide-a0a83696.js";
+import { jsx as jsx61, jsxs as jsxs55 } from "./lib-preact-3d10af82.js";
 var CLUSTER = "cluster.toml";
 var BALANCING = /balance/;
 var CONCURRENCY = /(migrations|starts)$/;
@@ -5579,10 +5709,10 @@ var LABELS = {
 var textOf = (value) => typeof value === "boolean" ? value ? "On" : "Off" : String(value);
 var defaultOf = ({ default: value, description = "" }) => value === void 0 ? capitalize(/Default: (.*)\.$/.exec(description)?.[1] ?? "") : textOf(value);
 function SettingField({ setting: { label, schema }, ...bound }) {
-  const shared = { label, hint: /* @__PURE__ */ jsx59(Prose, { text: schema.description }), ...bound };
+  const shared = { label, hint: /* @__PURE__ */ jsx61(Prose, { text: schema.description }), ...bound };
   const fallback = `Default (${defaultOf(schema)})`;
   const choices = schema.type === "boolean" ? [true, false].map((it) => ({ value: String(it), label: textOf(it) })) : schema.enum;
-  return choices ? /* @__PURE__ */ jsx59(SelectField, { ...shared, options: [{ value: "", label: fallback }, ...choices] }) : /* @__PURE__ */ jsx59(TextField, { ...shared, placeholder: fallback, pattern: schema.type === "integer" ? "\\d+" : void 0 });
+  return choices ? /* @__PURE__ */ jsx61(SelectField, { ...shared, options: [{ value: "", label: fallback }, ...choices] }) : /* @__PURE__ */ jsx61(TextField, { ...shared, placeholder: fallback, pattern: schema.type === "integer" ? "\\d+" : void 0 });
 }
 function change(setting) {
   const { table, key, schema, value } = setting;
@@ -5594,10 +5724,10 @@ function change(setting) {
   return action({
     label: `Change ${table}.${key}`,
     submit: "Save",
-    icon: Pencil6,
+    icon: Pencil7,
     needs: "admin",
     initial: { text: String(value ?? "") },
-    form: (form) => /* @__PURE__ */ jsx59(SettingField, { setting, ...form.bind("text") }),
+    form: (form) => /* @__PURE__ */ jsx61(SettingField, { setting, ...form.bind("text") }),
     valid: ({ text }) => text.trim() !== String(value ?? ""),
     command: ({ text }) => configSet(CLUSTER, patch(text)),
     run: ({ text }) => api.patch(`/documents/${CLUSTER}`, patch(text))
@@ -5605,32 +5735,32 @@ function change(setting) {
 }
 function Row({ setting }) {
   const { label, schema, value } = setting;
-  return /* @__PURE__ */ jsxs53("li", { children: [
-    /* @__PURE__ */ jsxs53("div", { class: "grow", children: [
-      /* @__PURE__ */ jsx59("span", { class: "name", children: label }),
-      /* @__PURE__ */ jsx59("p", { class: "hint", children: /* @__PURE__ */ jsx59(Prose, { text: schema.description?.split(/(?<=\.) (?=[A-Z`\d])/)[0] }) })
+  return /* @__PURE__ */ jsxs55("li", { children: [
+    /* @__PURE__ */ jsxs55("div", { class: "grow", children: [
+      /* @__PURE__ */ jsx61("span", { class: "name", children: label }),
+      /* @__PURE__ */ jsx61("p", { class: "hint", children: /* @__PURE__ */ jsx61(Prose, { text: schema.description?.split(/(?<=\.) (?=[A-Z`\d])/)[0] }) })
     ] }),
-    /* @__PURE__ */ jsxs53("div", { class: "row setting-value", children: [
-      value === void 0 ? /* @__PURE__ */ jsx59("span", { class: "muted", title: "The default", children: defaultOf(schema) }) : /* @__PURE__ */ jsx59(Badge, { tone: "info", title: `The default is ${defaultOf(schema)}`, children: textOf(value) }),
-      /* @__PURE__ */ jsx59(ActionButton, { iconOnly: true, small: true, variant: "ghost", action: change(setting) })
+    /* @__PURE__ */ jsxs55("div", { class: "row setting-value", children: [
+      value === void 0 ? /* @__PURE__ */ jsx61("span", { class: "muted", title: "The default", children: defaultOf(schema) }) : /* @__PURE__ */ jsx61(Badge, { tone: "info", title: `The default is ${defaultOf(schema)}`, children: textOf(value) }),
+      /* @__PURE__ */ jsx61(ActionButton, { iconOnly: true, small: true, variant: "ghost", action: change(setting) })
     ] })
   ] });
 }
 function Tables({ schema, document: document2 }) {
   const card = (title, table, has = () => true) => {
     const values = document2.value?.[table] ?? {};
-    return /* @__PURE__ */ jsx59(Card, { title, flush: true, children: /* @__PURE__ */ jsx59("ul", { class: "list", children: Object.entries(schema.properties?.[table]?.properties ?? {}).filter(([key]) => has(key)).map(([key, schema2]) => {
+    return /* @__PURE__ */ jsx61(Card, { title, flush: true, children: /* @__PURE__ */ jsx61("ul", { class: "list", children: Object.entries(schema.properties?.[table]?.properties ?? {}).filter(([key]) => has(key)).map(([key, schema2]) => {
       const label = LABELS[`${table}.${key}`] ?? capitalize(key.replaceAll("_", " "));
-      return /* @__PURE__ */ jsx59(Row, { setting: { table, key, label, schema: schema2, value: values[key] } }, key);
+      return /* @__PURE__ */ jsx61(Row, { setting: { table, key, label, schema: schema2, value: values[key] } }, key);
     }) }) });
   };
-  return /* @__PURE__ */ jsxs53("div", { class: "grid", children: [
-    /* @__PURE__ */ jsxs53("div", { class: "stack", children: [
+  return /* @__PURE__ */ jsxs55("div", { class: "grid", children: [
+    /* @__PURE__ */ jsxs55("div", { class: "stack", children: [
       card("Failover", "ha", (key) => !BALANCING.test(key) && !CONCURRENCY.test(key)),
       card("Load balancing", "ha", (key) => BALANCING.test(key)),
       card("Concurrency", "ha", (key) => CONCURRENCY.test(key))
     ] }),
-    /* @__PURE__ */ jsxs53("div", { class: "stack", children: [
+    /* @__PURE__ */ jsxs55("div", { class: "stack", children: [
       card("Live migration", "migration"),
       card("Memory", "memory"),
       card("History", "history"),
@@ -5641,15 +5771,15 @@ function Tables({ schema, document: document2 }) {
 function General() {
   const schema = useResource("/schemas/cluster");
   const document2 = useDocument(CLUSTER);
-  return /* @__PURE__ */ jsx59(Loaded, { from: schema, children: (schema2) => /* @__PURE__ */ jsx59(Loaded, { from: document2, children: (document3) => /* @__PURE__ */ jsx59(Tables, { schema: schema2, document: document3 }) }) });
+  return /* @__PURE__ */ jsx61(Loaded, { from: schema, children: (schema2) => /* @__PURE__ */ jsx61(Loaded, { from: document2, children: (document3) => /* @__PURE__ */ jsx61(Tables, { schema: schema2, document: document3 }) }) });
 }
 
 // src/screens/settings/notifications.tsx
 import { Bell, Send } from "./lib-lucide-a0a83696.js";
 
 // src/screens/settings/targets.tsx
-import { Mail, Pencil as Pencil7, Trash2 as Trash29, Webhook } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment41, jsx as jsx60, jsxs as jsxs54 } from "./lib-preact-3d10af82.js";
+import { Mail, Pencil as Pencil8, Trash2 as Trash29, Webhook } from "./lib-lucide-a0a83696.js";
+import { Fragment as Fragment43, jsx as jsx62, jsxs as jsxs56 } from "./lib-preact-3d10af82.js";
 var EVENTS2 = ["fencing", "task-failed", "degraded"];
 function TargetFields(props) {
   const { form } = props;
@@ -5659,10 +5789,10 @@ function TargetFields(props) {
     placeholder: props.hasSecret ? "Unchanged" : "None",
     ...form.bind("password")
   };
-  return /* @__PURE__ */ jsxs54(Fragment41, { children: [
-    props.taken && /* @__PURE__ */ jsx60(NameField, { taken: props.taken, ...form.bind("name") }),
-    props.kind === "webhooks" ? /* @__PURE__ */ jsxs54(Fragment41, { children: [
-      /* @__PURE__ */ jsx60(
+  return /* @__PURE__ */ jsxs56(Fragment43, { children: [
+    props.taken && /* @__PURE__ */ jsx62(NameField, { taken: props.taken, ...form.bind("name") }),
+    props.kind === "webhooks" ? /* @__PURE__ */ jsxs56(Fragment43, { children: [
+      /* @__PURE__ */ jsx62(
         TextField,
         {
           label: "URL",
@@ -5672,7 +5802,7 @@ function TargetFields(props) {
           ...form.bind("url")
         }
       ),
-      /* @__PURE__ */ jsx60(
+      /* @__PURE__ */ jsx62(
         TextField,
         {
           label: "Secret",
@@ -5680,9 +5810,9 @@ function TargetFields(props) {
           ...secret
         }
       )
-    ] }) : /* @__PURE__ */ jsxs54("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx60(TextField, { label: "SMTP server", required: true, placeholder: "mail.example.org", ...form.bind("server") }),
-      /* @__PURE__ */ jsx60(
+    ] }) : /* @__PURE__ */ jsxs56("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx62(TextField, { label: "SMTP server", required: true, placeholder: "mail.example.org", ...form.bind("server") }),
+      /* @__PURE__ */ jsx62(
         SelectField,
         {
           label: "Encryption",
@@ -5694,12 +5824,12 @@ function TargetFields(props) {
           ...form.bind("security")
         }
       ),
-      /* @__PURE__ */ jsx60(TextField, { label: "Sender", required: true, type: "email", ...form.bind("from") }),
-      /* @__PURE__ */ jsx60(TextField, { label: "Recipients", required: true, placeholder: "Separated by commas", ...form.bind("to") }),
-      /* @__PURE__ */ jsx60(TextField, { label: "SMTP user", placeholder: "The sender", ...form.bind("user") }),
-      /* @__PURE__ */ jsx60(TextField, { label: "SMTP password", ...secret })
+      /* @__PURE__ */ jsx62(TextField, { label: "Sender", required: true, type: "email", ...form.bind("from") }),
+      /* @__PURE__ */ jsx62(TextField, { label: "Recipients", required: true, placeholder: "Separated by commas", ...form.bind("to") }),
+      /* @__PURE__ */ jsx62(TextField, { label: "SMTP user", placeholder: "The sender", ...form.bind("user") }),
+      /* @__PURE__ */ jsx62(TextField, { label: "SMTP password", ...secret })
     ] }),
-    /* @__PURE__ */ jsx60(PickField, { label: "Events to report", options: EVENTS2, ...form.bind("events") })
+    /* @__PURE__ */ jsx62(PickField, { label: "Events to report", options: EVENTS2, ...form.bind("events") })
   ] });
 }
 var targetsIn = (document2) => document2.value?.notifications ?? {};
@@ -5722,10 +5852,10 @@ function setTarget(document2, kind, name) {
     label: name ? "Edit" : kind === "webhooks" ? "Add webhook" : "Add mail",
     title: name && `Edit target ${name}`,
     submit: name && "Save",
-    icon: name ? Pencil7 : kind === "webhooks" ? Webhook : Mail,
+    icon: name ? Pencil8 : kind === "webhooks" ? Webhook : Mail,
     needs: "admin",
     initial: { name: name ?? "", url: url2, server, security, from, to: to.join(", "), user: user2, password: "", events: events2 },
-    form: (form) => /* @__PURE__ */ jsx60(TargetFields, { kind, form, taken, hasSecret: !!stored2.secret }),
+    form: (form) => /* @__PURE__ */ jsx62(TargetFields, { kind, form, taken, hasSecret: !!stored2.secret }),
     valid: (values) => values.events.length > 0 && !taken?.includes(values.name),
     command: (values) => withSecret(!!values.password && secretOf2(values), configSet(CLUSTER, patchOf2(values))),
     run: async (values) => {
@@ -5749,7 +5879,7 @@ function deleteTarget(kind, name) {
 }
 
 // src/screens/settings/notifications.tsx
-import { Fragment as Fragment42, jsx as jsx61, jsxs as jsxs55 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment44, jsx as jsx63, jsxs as jsxs57 } from "./lib-preact-3d10af82.js";
 function targetActions(document2, { name, kind }) {
   const table = kind === "mail" ? "mail" : "webhooks";
   return [
@@ -5773,52 +5903,52 @@ var DELIVERIES = [
     title: "Message",
     wrap: true,
     width: "50%",
-    cell: (it) => /* @__PURE__ */ jsxs55(Fragment42, { children: [
+    cell: (it) => /* @__PURE__ */ jsxs57(Fragment44, { children: [
       it.title,
-      /* @__PURE__ */ jsx61("div", { class: "hint error", children: it.state !== "sent" && it.error })
+      /* @__PURE__ */ jsx63("div", { class: "hint error", children: it.state !== "sent" && it.error })
     ] })
   },
-  { title: "State", cell: ({ state }) => /* @__PURE__ */ jsx61(Status, { state, tone: state === "sent" ? "ok" : void 0 }) },
+  { title: "State", cell: ({ state }) => /* @__PURE__ */ jsx63(Status, { state, tone: state === "sent" ? "ok" : void 0 }) },
   { title: "Target", wideOnly: true, cell: (it) => it.target },
   { title: "From", wideOnly: true, cell: (it) => it.node },
   { title: "Attempts", right: true, wideOnly: true, cell: (it) => it.attempts },
-  { title: "Time", right: true, wideOnly: true, cell: (it) => /* @__PURE__ */ jsx61(Time, { unixMs: it.at_unix_ms }) }
+  { title: "Time", right: true, wideOnly: true, cell: (it) => /* @__PURE__ */ jsx63(Time, { unixMs: it.at_unix_ms }) }
 ];
 function Notifications() {
   const resource = useResource("/notifications", { everyMs: 1e4 });
   const document2 = useDocument(CLUSTER).data;
   const deliveries = resource.data?.deliveries ?? [];
-  const columns4 = [
-    { title: "Name", cell: (it) => /* @__PURE__ */ jsx61("span", { class: "name", children: it.name }) },
+  const columns5 = [
+    { title: "Name", cell: (it) => /* @__PURE__ */ jsx63("span", { class: "name", children: it.name }) },
     { title: "Type", wideOnly: true, cell: (it) => capitalize(it.kind) },
     { title: "Destination", wrap: true, cell: (it) => it.destination },
-    { title: "Events", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx61(Tags, { tags: it.events }) },
+    { title: "Events", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx63(Tags, { tags: it.events }) },
     actionColumn(
       (it) => it.name,
       (it) => targetActions(document2, it)
     )
   ];
-  return /* @__PURE__ */ jsxs55(Fragment42, { children: [
-    /* @__PURE__ */ jsx61(
+  return /* @__PURE__ */ jsxs57(Fragment44, { children: [
+    /* @__PURE__ */ jsx63(
       Card,
       {
         title: "Targets",
         description: "Where fencing, failed tasks and a degraded state are reported.",
         flush: true,
-        actions: document2 && /* @__PURE__ */ jsx61(ActionBar, { actions: [setTarget(document2, "webhooks"), setTarget(document2, "mail")] }),
-        children: /* @__PURE__ */ jsx61(Loaded, { from: resource, children: ({ targets }) => /* @__PURE__ */ jsx61(
+        actions: document2 && /* @__PURE__ */ jsx63(ActionBar, { actions: [setTarget(document2, "webhooks"), setTarget(document2, "mail")] }),
+        children: /* @__PURE__ */ jsx63(Loaded, { from: resource, children: ({ targets }) => /* @__PURE__ */ jsx63(
           Table,
           {
             label: "Targets",
             rows: targets,
-            columns: columns4,
+            columns: columns5,
             rowKey: (it) => it.name,
-            empty: /* @__PURE__ */ jsx61(Empty, { icon: Bell, title: "Nobody is notified", children: "Add a webhook or mail recipients, to hear of a failure when it happens." })
+            empty: /* @__PURE__ */ jsx63(Empty, { icon: Bell, title: "Nobody is notified", children: "Add a webhook or mail recipients, to hear of a failure when it happens." })
           }
         ) })
       }
     ),
-    deliveries.length > 0 && /* @__PURE__ */ jsx61(Card, { title: "Recent deliveries", flush: true, children: /* @__PURE__ */ jsx61(
+    deliveries.length > 0 && /* @__PURE__ */ jsx63(Card, { title: "Recent deliveries", flush: true, children: /* @__PURE__ */ jsx63(
       Table,
       {
         label: "Recent deliveries",
@@ -5832,10 +5962,10 @@ function Notifications() {
 
 // src/screens/settings/upgrade.tsx
 import { CircleArrowUp } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment43, jsx as jsx62, jsxs as jsxs56 } from "./lib-preact-3d10af82.js";
-var COLUMNS10 = [
-  { title: "Node", cell: (it) => /* @__PURE__ */ jsx62("span", { class: "name", children: it.name }) },
-  { title: "State", cell: (it) => /* @__PURE__ */ jsx62(Status, { state: it.online ? "online" : "offline" }) },
+import { Fragment as Fragment45, jsx as jsx64, jsxs as jsxs58 } from "./lib-preact-3d10af82.js";
+var COLUMNS11 = [
+  { title: "Node", cell: (it) => /* @__PURE__ */ jsx64("span", { class: "name", children: it.name }) },
+  { title: "State", cell: (it) => /* @__PURE__ */ jsx64(Status, { state: it.online ? "online" : "offline" }) },
   { title: "Version", cell: (it) => it.version || "Unknown" },
   { title: "Highest level", right: true, cell: (it) => it.max_level }
 ];
@@ -5851,33 +5981,33 @@ var finish = ({ level, max_level }) => action({
 });
 function Upgrade() {
   const resource = useResource("/cluster/upgrade", { everyMs: 15e3 });
-  return /* @__PURE__ */ jsx62(Loaded, { from: resource, children: (status) => /* @__PURE__ */ jsxs56(Fragment43, { children: [
-    /* @__PURE__ */ jsxs56(
+  return /* @__PURE__ */ jsx64(Loaded, { from: resource, children: (status) => /* @__PURE__ */ jsxs58(Fragment45, { children: [
+    /* @__PURE__ */ jsxs58(
       Notice,
       {
         tone: status.nodes.every((node) => node.max_level === status.level) ? "ok" : "info",
         title: `The cluster is at feature level ${status.level}`,
         children: [
           "Next step: ",
-          /* @__PURE__ */ jsx62(Prose, { text: status.next_step })
+          /* @__PURE__ */ jsx64(Prose, { text: status.next_step })
         ]
       }
     ),
-    /* @__PURE__ */ jsx62(
+    /* @__PURE__ */ jsx64(
       Card,
       {
         title: "Releases",
         description: "Upgrade one node at a time: drain it, install the new package, and resume it.",
         flush: true,
-        actions: /* @__PURE__ */ jsx62(ActionBar, { actions: [finish(status)] }),
-        children: /* @__PURE__ */ jsx62(Table, { label: "Releases", rows: status.nodes, columns: COLUMNS10, rowKey: (it) => it.name })
+        actions: /* @__PURE__ */ jsx64(ActionBar, { actions: [finish(status)] }),
+        children: /* @__PURE__ */ jsx64(Table, { label: "Releases", rows: status.nodes, columns: COLUMNS11, rowKey: (it) => it.name })
       }
     )
   ] }) });
 }
 
 // src/screens/settings/page.tsx
-import { Fragment as Fragment44, jsx as jsx63, jsxs as jsxs57 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment46, jsx as jsx65, jsxs as jsxs59 } from "./lib-preact-3d10af82.js";
 var actions = () => [
   editDocument(CLUSTER, { needs: "admin", label: "Edit cluster.toml" }),
   action({
@@ -5888,9 +6018,9 @@ var actions = () => [
     description: "Fence agents, pools, realms and notifications refer to a secret by name. It cannot be read back.",
     confirm: "If a secret has this name already, its value is replaced and lost.",
     initial: { name: "", value: "" },
-    form: (form) => /* @__PURE__ */ jsxs57(Fragment44, { children: [
-      /* @__PURE__ */ jsx63(NameField, { ...form.bind("name") }),
-      /* @__PURE__ */ jsx63(TextField, { label: "Value", required: true, type: "password", autocomplete: "new-password", ...form.bind("value") })
+    form: (form) => /* @__PURE__ */ jsxs59(Fragment46, { children: [
+      /* @__PURE__ */ jsx65(NameField, { ...form.bind("name") }),
+      /* @__PURE__ */ jsx65(TextField, { label: "Value", required: true, type: "password", autocomplete: "new-password", ...form.bind("value") })
     ] }),
     command: ({ name }) => clusterctl("node", "secret", "set", name || "NAME"),
     run: ({ name, value }) => storeSecret(name, value)
@@ -5903,7 +6033,7 @@ var actions = () => [
     description: "Checks that all nodes have identical copies of the configuration.",
     command: () => clusterctl("cluster", "verify"),
     run: () => api.post("/cluster/verify"),
-    result: ({ summary, members }) => /* @__PURE__ */ jsx63(Notice, { tone: members.every(({ outcome }) => outcome === "same") ? "ok" : "warn", title: capitalize(summary), children: members.map(({ node, outcome, detail }) => /* @__PURE__ */ jsxs57("p", { children: [
+    result: ({ summary, members }) => /* @__PURE__ */ jsx65(Notice, { tone: members.every(({ outcome }) => outcome === "same") ? "ok" : "warn", title: capitalize(summary), children: members.map(({ node, outcome, detail }) => /* @__PURE__ */ jsxs59("p", { children: [
       node,
       ": ",
       detail || outcome
@@ -5916,7 +6046,7 @@ var actions = () => [
     needs: "Nodes.DeleteSecret",
     confirm: "Its value is lost for good.",
     initial: { name: "" },
-    form: (form) => /* @__PURE__ */ jsx63(NameField, { ...form.bind("name") }),
+    form: (form) => /* @__PURE__ */ jsx65(NameField, { ...form.bind("name") }),
     command: ({ name }) => clusterctl("node", "secret", "delete", name || "NAME"),
     run: ({ name }) => api.delete(url`/secrets/${name}`)
   })
@@ -5929,16 +6059,16 @@ function SettingsPage({ tab = "" }) {
     { id: "upgrade", label: "Upgrade", View: Upgrade }
   ].map((it) => ({ ...it, href: `/settings${it.id && `/${it.id}`}` }));
   const { id, View } = tabs.find((it) => it.id === tab) ?? { id: "", View: General };
-  return /* @__PURE__ */ jsxs57(Fragment44, { children: [
-    /* @__PURE__ */ jsx63(PageHeader, { title: "Settings", description: "For the whole cluster. Changes take effect at once.", children: /* @__PURE__ */ jsx63(ActionBar, { actions: actions() }) }),
-    /* @__PURE__ */ jsx63(Tabs, { current: id, tabs }),
-    /* @__PURE__ */ jsx63(View, {})
+  return /* @__PURE__ */ jsxs59(Fragment46, { children: [
+    /* @__PURE__ */ jsx65(PageHeader, { title: "Settings", description: "For the whole cluster. Changes take effect at once.", children: /* @__PURE__ */ jsx65(ActionBar, { actions: actions() }) }),
+    /* @__PURE__ */ jsx65(Tabs, { current: id, tabs }),
+    /* @__PURE__ */ jsx65(View, {})
   ] });
 }
 
 // src/screens/storage/create.tsx
 import { Plus as Plus9 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment45, jsx as jsx64, jsxs as jsxs58 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment47, jsx as jsx66, jsxs as jsxs60 } from "./lib-preact-3d10af82.js";
 var required = (key, label, placeholder) => ({
   key,
   label,
@@ -6026,6 +6156,8 @@ var settingsOf = ({ kind, iscsi }) => [
 ];
 var isDirectory = ({ kind }) => kind.endsWith("-dir");
 var takesSecret = ({ kind, iscsi }) => kind === "rbd" || kind === "lvm" && iscsi;
+var takesDisks = ({ kind }) => kind === "replicated" || kind === "lvm-thin";
+var diskIds = (values) => takesDisks(values) ? values.disks.map((disk) => disk.slice(0, disk.lastIndexOf(" ("))) : [];
 var given = (values) => settingsOf(values).flatMap(({ key }) => {
   const text = values.texts[key]?.trim();
   return text ? [[key, key === "monitors" ? listOf(text).join(",") : text]] : [];
@@ -6034,19 +6166,23 @@ function PoolFields({ form }) {
   const { values } = form;
   const taken = usePools().data?.pools.map((pool) => pool.name);
   const nodes = useNodes().data?.nodes.map((node) => node.name) ?? [];
-  const fields = (wanted) => settingsOf(values).filter((setting) => !!setting.advanced === wanted).map(({ key, ...setting }) => /* @__PURE__ */ jsx64(
+  const listed = useResource(takesDisks(values) && "/node-disks").data?.disks ?? [];
+  const disks = listed.filter(isUnused).map((disk) => `${disk.id} (${disk.node}, ${bytes(disk.size_bytes)})`);
+  const hasDisks = diskIds(values).length > 0;
+  const fields = (wanted) => settingsOf(values).filter((setting) => !!setting.advanced === wanted).map(({ key, ...setting }) => /* @__PURE__ */ jsx66(
     TextField,
     {
       ...setting,
+      required: setting.required && !hasDisks,
       value: values.texts[key] ?? "",
       onChange: (text) => form.set({ texts: { ...values.texts, [key]: text } })
     },
     key
   ));
   const replicated = values.kind === "replicated";
-  return /* @__PURE__ */ jsxs58(Fragment45, { children: [
-    /* @__PURE__ */ jsx64(NameField, { taken, ...form.bind("name") }),
-    /* @__PURE__ */ jsx64(
+  return /* @__PURE__ */ jsxs60(Fragment47, { children: [
+    /* @__PURE__ */ jsx66(NameField, { taken, ...form.bind("name") }),
+    /* @__PURE__ */ jsx66(
       SelectField,
       {
         label: "Type",
@@ -6055,7 +6191,7 @@ function PoolFields({ form }) {
         ...form.bind("kind")
       }
     ),
-    values.kind === "lvm" && /* @__PURE__ */ jsx64(
+    values.kind === "lvm" && /* @__PURE__ */ jsx66(
       Segmented,
       {
         label: "Connection",
@@ -6064,7 +6200,7 @@ function PoolFields({ form }) {
         onChange: (how) => form.set({ iscsi: how === "iSCSI" })
       }
     ),
-    replicated ? /* @__PURE__ */ jsx64(
+    replicated ? /* @__PURE__ */ jsx66(
       PickField,
       {
         label: "Nodes that keep copies",
@@ -6072,9 +6208,9 @@ function PoolFields({ form }) {
         options: nodes,
         ...form.bind("nodes")
       }
-    ) : /* @__PURE__ */ jsxs58("div", { class: "grid pairs", children: [
+    ) : /* @__PURE__ */ jsxs60("div", { class: "grid pairs", children: [
       fields(false),
-      takesSecret(values) && /* @__PURE__ */ jsx64(
+      takesSecret(values) && /* @__PURE__ */ jsx66(
         TextField,
         {
           label: values.kind === "rbd" ? "Ceph key" : "CHAP password",
@@ -6084,10 +6220,19 @@ function PoolFields({ form }) {
         }
       )
     ] }),
-    isDirectory(values) && /* @__PURE__ */ jsx64(CheckField, { label: "Create the directory if it is missing", ...form.bind("create") }),
-    fields(true).length > 0 && /* @__PURE__ */ jsxs58(Advanced, { children: [
-      /* @__PURE__ */ jsx64("div", { class: "grid pairs", children: fields(true) }),
-      replicated && /* @__PURE__ */ jsx64(
+    (disks.length > 0 || hasDisks) && /* @__PURE__ */ jsx66(
+      PickField,
+      {
+        label: "Empty disks",
+        hint: "Choose one for each node to create the volume group on it, or none.",
+        options: disks,
+        ...form.bind("disks")
+      }
+    ),
+    isDirectory(values) && /* @__PURE__ */ jsx66(CheckField, { label: "Create the directory if it is missing", ...form.bind("create") }),
+    fields(true).length > 0 && /* @__PURE__ */ jsxs60(Advanced, { children: [
+      /* @__PURE__ */ jsx66("div", { class: "grid pairs", children: fields(true) }),
+      replicated && /* @__PURE__ */ jsx66(
         CheckField,
         {
           label: "Encrypt the replication",
@@ -6095,7 +6240,7 @@ function PoolFields({ form }) {
           ...form.bind("encrypt")
         }
       ),
-      replicated && /* @__PURE__ */ jsx64(
+      replicated && /* @__PURE__ */ jsx66(
         CheckField,
         {
           label: "Thin disks",
@@ -6117,14 +6262,16 @@ var createPool = () => action({
     iscsi: true,
     secret: "",
     nodes: [],
+    disks: [],
     encrypt: true,
     thin: true,
     create: false
   },
-  form: (form) => /* @__PURE__ */ jsx64(PoolFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx66(PoolFields, { form }),
   command: (values) => clusterctl(
     ["storage", "create", values.name || "NAME", "--kind", values.kind],
     given(values).map(([key, text]) => option(`--${key.replaceAll("_", "-")}`, text)),
+    option("--disk", diskIds(values).join(",")),
     isDirectory(values) && values.create && "--create",
     values.kind === "replicated" && [option("--nodes", values.nodes.join(",")), !values.encrypt && "--no-encrypt"],
     values.kind === "replicated" && !values.thin && "--no-thin",
@@ -6140,6 +6287,8 @@ var createPool = () => action({
       ...values.kind === "replicated" && !values.thin && { thin: false },
       ...takesSecret(values) && { secret_value: toBase64(values.secret) }
     };
+    const disks = diskIds(values);
+    if (disks.length > 0) return api.post("/node-disks/create-pool", { pool, disks });
     return api.post("/pools", { pool, create_folder: isDirectory(values) && values.create });
   },
   done: ({ name, warnings }) => {
@@ -6193,7 +6342,7 @@ function transfer(path, header, options3 = {}) {
 }
 
 // src/screens/storage/import.tsx
-import { Fragment as Fragment46, jsx as jsx65, jsxs as jsxs59 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment48, jsx as jsx67, jsxs as jsxs61 } from "./lib-preact-3d10af82.js";
 var IMAGE_KINDS = {
   disk: "Raw disk",
   qcow2: "qcow2 disk",
@@ -6207,9 +6356,9 @@ function ImportFields({ form, progress }) {
   const pools = usePools().data?.pools ?? [];
   const catalogue = useResource(source !== "File" && "/catalogue").data?.images ?? [];
   const now2 = progress.value;
-  return /* @__PURE__ */ jsxs59(Fragment46, { children: [
-    source !== "File" && /* @__PURE__ */ jsx65(Segmented, { label: "Source", options: ["Catalogue", "URL"], ...form.bind("source") }),
-    source === "File" && /* @__PURE__ */ jsx65(Field, { label: "File", required: true, hint: "A disk image or an ISO, also compressed. Disks are converted to raw.", children: (control) => /* @__PURE__ */ jsx65(
+  return /* @__PURE__ */ jsxs61(Fragment48, { children: [
+    source !== "File" && /* @__PURE__ */ jsx67(Segmented, { label: "Source", options: ["Catalogue", "URL"], ...form.bind("source") }),
+    source === "File" && /* @__PURE__ */ jsx67(Field, { label: "File", required: true, hint: "A disk image or an ISO, also compressed. Disks are converted to raw.", children: (control) => /* @__PURE__ */ jsx67(
       "input",
       {
         ...control,
@@ -6218,7 +6367,7 @@ function ImportFields({ form, progress }) {
         onChange: (event) => form.set({ file: event.currentTarget.files?.[0] })
       }
     ) }),
-    source === "Catalogue" && /* @__PURE__ */ jsx65(
+    source === "Catalogue" && /* @__PURE__ */ jsx67(
       SelectField,
       {
         label: "Cloud image",
@@ -6231,7 +6380,7 @@ function ImportFields({ form, progress }) {
         ...form.bind("listed")
       }
     ),
-    source === "URL" && /* @__PURE__ */ jsx65(
+    source === "URL" && /* @__PURE__ */ jsx67(
       TextField,
       {
         label: "URL",
@@ -6242,8 +6391,8 @@ function ImportFields({ form, progress }) {
         ...form.bind("url")
       }
     ),
-    /* @__PURE__ */ jsxs59("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx65(
+    /* @__PURE__ */ jsxs61("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx67(
         SelectField,
         {
           label: "Pool",
@@ -6252,10 +6401,10 @@ function ImportFields({ form, progress }) {
           ...form.bind("pool")
         }
       ),
-      /* @__PURE__ */ jsx65(TextField, { label: "Name", placeholder: "As the source", ...form.bind("name") })
+      /* @__PURE__ */ jsx67(TextField, { label: "Name", placeholder: "As the source", ...form.bind("name") })
     ] }),
-    /* @__PURE__ */ jsxs59(Advanced, { children: [
-      /* @__PURE__ */ jsx65(
+    /* @__PURE__ */ jsxs61(Advanced, { children: [
+      /* @__PURE__ */ jsx67(
         SelectField,
         {
           label: "Type",
@@ -6266,7 +6415,7 @@ function ImportFields({ form, progress }) {
           ...form.bind("kind")
         }
       ),
-      /* @__PURE__ */ jsx65(
+      /* @__PURE__ */ jsx67(
         TextField,
         {
           label: "Expected SHA-256",
@@ -6276,15 +6425,15 @@ function ImportFields({ form, progress }) {
         }
       )
     ] }),
-    now2 && /* @__PURE__ */ jsxs59("div", { class: "field", children: [
-      /* @__PURE__ */ jsxs59("span", { class: "hint", children: [
+    now2 && /* @__PURE__ */ jsxs61("div", { class: "field", children: [
+      /* @__PURE__ */ jsxs61("span", { class: "hint", children: [
         capitalize(now2.step),
         ": ",
         bytes(now2.done_bytes),
         !!now2.total_bytes && ` of ${bytes(now2.total_bytes)}`,
         ". Closing this dialog cancels the import."
       ] }),
-      /* @__PURE__ */ jsx65(Progress, { label: "Import", done: now2.done_bytes, total: now2.total_bytes ?? 0 })
+      /* @__PURE__ */ jsx67(Progress, { label: "Import", done: now2.done_bytes, total: now2.total_bytes ?? 0 })
     ] })
   ] });
 }
@@ -6297,7 +6446,7 @@ function importImage(upload, pool) {
     icon: upload ? Upload : CloudDownload,
     needs: "Imports.ImportImage",
     initial: { source: upload ? "File" : "Catalogue", listed: "", url: "", pool, name: "", kind: "", sha256: "" },
-    form: (form) => /* @__PURE__ */ jsx65(ImportFields, { form, progress }),
+    form: (form) => /* @__PURE__ */ jsx67(ImportFields, { form, progress }),
     command: (values) => clusterctl(
       ["image", "import", sourceOf(values).replace(/^-/, "./-") || values.source.toUpperCase()],
       ["--pool", values.pool || "POOL", option("--name", values.name), option("--kind", values.kind)],
@@ -6318,18 +6467,18 @@ function importImage(upload, pool) {
 var importActions = (pool = "") => [importImage(true, pool), importImage(false, pool)];
 
 // src/screens/storage/pools.tsx
-import { HardDrive, Layers, Trash2 as Trash212 } from "./lib-lucide-a0a83696.js";
+import { HardDrive as HardDrive2, Layers, Trash2 as Trash212 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/storage/copies.tsx
 import { ArrowRightLeft as ArrowRightLeft2, GitCompare as GitCompare2, TriangleAlert as TriangleAlert2 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment47, jsx as jsx66, jsxs as jsxs60 } from "./lib-preact-3d10af82.js";
-var TONES4 = { "in-sync": "ok", syncing: "info" };
+import { Fragment as Fragment49, jsx as jsx68, jsxs as jsxs62 } from "./lib-preact-3d10af82.js";
+var TONES5 = { "in-sync": "ok", syncing: "info" };
 function Loss2({ image, node }) {
   const { answer, error } = useDryRun(
     node,
     (signal11) => api.post("/disks/use-stale-copy", { image, node }, { signal: signal11 })
   );
-  return answer ? /* @__PURE__ */ jsx66(Notice, { tone: "danger", children: capitalize(answer.loss) }) : /* @__PURE__ */ jsx66(ErrorNotice, { error });
+  return answer ? /* @__PURE__ */ jsx68(Notice, { tone: "danger", children: capitalize(answer.loss) }) : /* @__PURE__ */ jsx68(ErrorNotice, { error });
 }
 function diskActions({ image, copies, retired, state }, nodes) {
   const others = nodes.filter((node) => !copies.some((copy) => copy.node === node));
@@ -6351,7 +6500,7 @@ function diskActions({ image, copies, retired, state }, nodes) {
       when: others.length > 0,
       description: "The copy on the VM's node stays. The other one is kept until the new copy is complete; the task warns if that is not possible.",
       initial: { node: others[0] ?? "" },
-      form: (form) => /* @__PURE__ */ jsx66(SelectField, { label: "To node", options: others, ...form.bind("node") }),
+      form: (form) => /* @__PURE__ */ jsx68(SelectField, { label: "To node", options: others, ...form.bind("node") }),
       follow: true,
       command: ({ node }) => clusterctl("storage", "copy", "move", image, node),
       run: ({ node }) => api.post("/disks/move-copy", { image, node })
@@ -6363,7 +6512,7 @@ function diskActions({ image, copies, retired, state }, nodes) {
         needs: "Volumes.UseStaleCopy",
         confirm: "All writes that this copy lacks are lost for good, even if the other node returns.",
         confirmName: image,
-        form: () => /* @__PURE__ */ jsx66(Loss2, { image, node }),
+        form: () => /* @__PURE__ */ jsx68(Loss2, { image, node }),
         command: () => clusterctl("storage", "copy", "use-stale", image, node, "--accept-data-loss"),
         run: () => api.post("/disks/use-stale-copy", { image, node, accept_data_loss: true })
       })
@@ -6371,7 +6520,7 @@ function diskActions({ image, copies, retired, state }, nodes) {
   ];
 }
 var copyText = ({ node, state, progress_percent: done, problem }) => `${node}: ${state.replaceAll("-", " ")}${done === void 0 ? "" : ` ${done}%`}${problem && ` (${problem})`}`;
-function* notesOf({ copies, moving_to: target, retired }) {
+function* notesOf2({ copies, moving_to: target, retired }) {
   if (target) yield `A copy is moving to ${target}`;
   for (const { node, activity, activity_done_bytes: done, activity_total_bytes: total } of copies) {
     if (activity) yield `${node}: ${activity}${total ? `, ${bytes(done)} of ${bytes(total)}` : ""}`;
@@ -6381,42 +6530,42 @@ function* notesOf({ copies, moving_to: target, retired }) {
 var sizeText = ({ size_bytes: size, allocated_bytes: used, thin }) => `${used === void 0 ? "" : `${bytes(used)} of `}${bytes(size)}${thin ? ", thin" : ""}`;
 function Copies({ pool }) {
   const nodes = pool.nodes.filter((node) => !node.unavailable).map(({ node }) => node);
-  const columns4 = [
-    { title: "Disk", sort: (disk) => disk.image, cell: (disk) => /* @__PURE__ */ jsx66("span", { class: "name", children: disk.image }) },
-    { title: "VM", wideOnly: true, cell: ({ vm }) => vm ? /* @__PURE__ */ jsx66("a", { href: url`/vms/${vm}`, children: vm }) : "\u2013" },
+  const columns5 = [
+    { title: "Disk", sort: (disk) => disk.image, cell: (disk) => /* @__PURE__ */ jsx68("span", { class: "name", children: disk.image }) },
+    { title: "VM", wideOnly: true, cell: ({ vm }) => vm ? /* @__PURE__ */ jsx68("a", { href: url`/vms/${vm}`, children: vm }) : "\u2013" },
     { title: "Size", wideOnly: true, sort: (disk) => disk.size_bytes, cell: sizeText },
     {
       title: "State",
       sort: (disk) => disk.state,
-      cell: ({ state }) => /* @__PURE__ */ jsx66(Status, { state, tone: TONES4[state], label: capitalize(state.replace("-", " ")) })
+      cell: ({ state }) => /* @__PURE__ */ jsx68(Status, { state, tone: TONES5[state], label: capitalize(state.replace("-", " ")) })
     },
     {
       title: "Copies",
       wrap: true,
       wideOnly: true,
-      cell: (disk) => /* @__PURE__ */ jsxs60(Fragment47, { children: [
+      cell: (disk) => /* @__PURE__ */ jsxs62(Fragment49, { children: [
         disk.copies.map(copyText).join(" \xB7 "),
-        /* @__PURE__ */ jsx66("div", { children: [...notesOf(disk)].join(" \xB7 ") }),
-        /* @__PURE__ */ jsx66("div", { class: "hint", children: capitalize(disk.risk) })
+        /* @__PURE__ */ jsx68("div", { children: [...notesOf2(disk)].join(" \xB7 ") }),
+        /* @__PURE__ */ jsx68("div", { class: "hint", children: capitalize(disk.risk) })
       ] })
     },
     {
       title: "Compared",
       right: true,
       wideOnly: true,
-      cell: ({ verified_unix_ms: at }) => at ? /* @__PURE__ */ jsx66(Time, { unixMs: at }) : "Never"
+      cell: ({ verified_unix_ms: at }) => at ? /* @__PURE__ */ jsx68(Time, { unixMs: at }) : "Never"
     },
     actionColumn(
       (disk) => disk.image,
       (disk) => diskActions(disk, nodes)
     )
   ];
-  return /* @__PURE__ */ jsx66(Card, { title: "Replicated disks", flush: true, children: /* @__PURE__ */ jsx66(Table, { label: "Replicated disks", rows: pool.disks, columns: columns4, rowKey: (disk) => disk.image, sortBy: "Disk" }) });
+  return /* @__PURE__ */ jsx68(Card, { title: "Replicated disks", flush: true, children: /* @__PURE__ */ jsx68(Table, { label: "Replicated disks", rows: pool.disks, columns: columns5, rowKey: (disk) => disk.image, sortBy: "Disk" }) });
 }
 
 // src/screens/storage/images.tsx
 import { Disc3, Trash2 as Trash211 } from "./lib-lucide-a0a83696.js";
-import { jsx as jsx67 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx69 } from "./lib-preact-3d10af82.js";
 var deleteImage = ({ pool, name }) => action({
   label: "Delete",
   title: `Delete ${pool}/${name}`,
@@ -6429,13 +6578,13 @@ var deleteImage = ({ pool, name }) => action({
   run: () => api.delete(url`/pools/${pool}/images/${name}`)
 });
 var kindOf = (image) => IMAGE_KINDS[image.kind] ?? "Unknown";
-var COLUMNS11 = [
-  { title: "Name", sort: (image) => image.name, cell: (image) => /* @__PURE__ */ jsx67("span", { class: "name", children: image.name }) },
+var COLUMNS12 = [
+  { title: "Name", sort: (image) => image.name, cell: (image) => /* @__PURE__ */ jsx69("span", { class: "name", children: image.name }) },
   { title: "Type", wideOnly: true, sort: kindOf, cell: kindOf },
   {
     title: "SHA-256",
     wideOnly: true,
-    cell: ({ sha256 }) => /* @__PURE__ */ jsx67("span", { class: "mono muted", title: sha256, children: sha256.slice(0, 16) || "\u2013" })
+    cell: ({ sha256 }) => /* @__PURE__ */ jsx69("span", { class: "mono muted", title: sha256, children: sha256.slice(0, 16) || "\u2013" })
   },
   {
     title: "Size",
@@ -6452,26 +6601,26 @@ var COLUMNS11 = [
 function Images({ pool }) {
   const resource = useResource(url`/images?pool=${pool}`, { everyMs: 3e4 });
   const text = query("q").trim().toLowerCase();
-  return /* @__PURE__ */ jsx67(
+  return /* @__PURE__ */ jsx69(
     Card,
     {
       title: "Images and disks",
       flush: true,
-      actions: /* @__PURE__ */ jsx67(SearchBox, { label: "Filter images", value: query("q"), onChange: (to) => setQuery("q", to) }),
-      children: /* @__PURE__ */ jsx67(Loaded, { from: resource, children: ({ images }) => /* @__PURE__ */ jsx67(
+      actions: /* @__PURE__ */ jsx69(SearchBox, { label: "Filter images", value: query("q"), onChange: (to) => setQuery("q", to) }),
+      children: /* @__PURE__ */ jsx69(Loaded, { from: resource, children: ({ images }) => /* @__PURE__ */ jsx69(
         Table,
         {
           label: "Images",
           rows: images.filter((image) => `${image.name} ${kindOf(image)}`.toLowerCase().includes(text)),
-          columns: COLUMNS11,
+          columns: COLUMNS12,
           rowKey: (image) => image.name,
           sortBy: "Name",
-          empty: images.length > 0 ? /* @__PURE__ */ jsx67(Empty, { icon: Disc3, title: "No image matches" }) : /* @__PURE__ */ jsx67(
+          empty: images.length > 0 ? /* @__PURE__ */ jsx69(Empty, { icon: Disc3, title: "No image matches" }) : /* @__PURE__ */ jsx69(
             Empty,
             {
               icon: Disc3,
               title: "This pool is empty",
-              action: importActions(pool).slice(1).map((download2) => /* @__PURE__ */ jsx67(ActionButton, { action: { ...download2, label: "Browse the catalogue" } })),
+              action: importActions(pool).slice(1).map((download2) => /* @__PURE__ */ jsx69(ActionButton, { action: { ...download2, label: "Browse the catalogue" } })),
               children: "Cloud images, ISOs and the disks of VMs appear here."
             }
           )
@@ -6482,7 +6631,7 @@ function Images({ pool }) {
 }
 
 // src/screens/storage/pools.tsx
-import { Fragment as Fragment48, jsx as jsx68, jsxs as jsxs61 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment50, jsx as jsx70, jsxs as jsxs63 } from "./lib-preact-3d10af82.js";
 var editPools = () => editDocument("storage.toml", { needs: "admin" });
 var limitPool = ({ name, settings }) => limitToGrants("pools", name, listOf(settings.grant_tags ?? ""));
 var deletePool = (name) => action({
@@ -6508,20 +6657,20 @@ var convertPool = ({ name, kind, settings, disks }) => action({
   command: () => clusterctl("storage", "convert", name),
   run: () => api.post(url`/pools/${name}/convert`, {})
 });
-var SpaceWarnings = ({ of }) => /* @__PURE__ */ jsx68(Fragment48, { children: [...new Set(of.flatMap((it) => it.space_warnings))].map((warning) => /* @__PURE__ */ jsx68(Notice, { tone: "warn", children: /* @__PURE__ */ jsx68(Prose, { text: capitalize(warning) }) }, warning)) });
+var SpaceWarnings = ({ of }) => /* @__PURE__ */ jsx70(Fragment50, { children: [...new Set(of.flatMap((it) => it.space_warnings))].map((warning) => /* @__PURE__ */ jsx70(Notice, { tone: "warn", children: /* @__PURE__ */ jsx70(Prose, { text: capitalize(warning) }) }, warning)) });
 function Space({ label, of }) {
   const { capacity_bytes: capacity, free_bytes: free = 0, promised_bytes: promised } = of;
-  if (!capacity) return /* @__PURE__ */ jsx68(Fragment48, { children: "\u2013" });
+  if (!capacity) return /* @__PURE__ */ jsx70(Fragment50, { children: "\u2013" });
   const used = capacity - free;
-  return /* @__PURE__ */ jsxs61(Fragment48, { children: [
-    /* @__PURE__ */ jsx68(Meter, { label, value: used, max: capacity, text: `${bytes(used)} of ${bytes(capacity)}` }),
-    /* @__PURE__ */ jsxs61("div", { class: "hint", children: [
+  return /* @__PURE__ */ jsxs63(Fragment50, { children: [
+    /* @__PURE__ */ jsx70(Meter, { label, value: used, max: capacity, text: `${bytes(used)} of ${bytes(capacity)}` }),
+    /* @__PURE__ */ jsxs63("div", { class: "hint", children: [
       promised !== void 0 && `${bytes(promised)} promised (${percent(promised, capacity)})`,
       of.metadata_used_percent !== void 0 && ` \xB7 metadata ${of.metadata_used_percent}% used`
     ] })
   ] });
 }
-var Availability = ({ unavailable }) => /* @__PURE__ */ jsx68("span", { title: unavailable, children: /* @__PURE__ */ jsx68(Status, { state: unavailable ? "unavailable" : "available" }) });
+var Availability = ({ unavailable }) => /* @__PURE__ */ jsx70("span", { title: unavailable, children: /* @__PURE__ */ jsx70(Status, { state: unavailable ? "unavailable" : "available" }) });
 function locationOf(pool) {
   if (pool.server) return `${pool.server}:${pool.export}`;
   return pool.ceph_pool || [pool.vg, pool.thin_pool].filter(Boolean).join("/") || pool.path;
@@ -6531,12 +6680,12 @@ var POOLS = [
   {
     title: "Pool",
     sort: (pool) => pool.name,
-    cell: ({ name }) => /* @__PURE__ */ jsx68("a", { class: "name", href: url`/storage/${name}`, children: name })
+    cell: ({ name }) => /* @__PURE__ */ jsx70("a", { class: "name", href: url`/storage/${name}`, children: name })
   },
-  { title: "State", cell: (pool) => /* @__PURE__ */ jsx68(Availability, { ...pool }) },
+  { title: "State", cell: (pool) => /* @__PURE__ */ jsx70(Availability, { ...pool }) },
   { title: "Type", wideOnly: true, sort: kindOf2, cell: kindOf2 },
-  { title: "Location", wideOnly: true, wrap: true, cell: (pool) => /* @__PURE__ */ jsx68("span", { class: "mono", children: locationOf(pool) }) },
-  { title: "Used", wideOnly: true, width: "28%", cell: (pool) => /* @__PURE__ */ jsx68(Space, { label: `Use of ${pool.name}`, of: pool }) },
+  { title: "Location", wideOnly: true, wrap: true, cell: (pool) => /* @__PURE__ */ jsx70("span", { class: "mono", children: locationOf(pool) }) },
+  { title: "Used", wideOnly: true, width: "28%", cell: (pool) => /* @__PURE__ */ jsx70(Space, { label: `Use of ${pool.name}`, of: pool }) },
   {
     title: "Free",
     right: true,
@@ -6551,13 +6700,13 @@ var POOLS = [
 function PoolList() {
   const resource = usePools();
   const [only, second] = resource.data?.pools ?? [];
-  return /* @__PURE__ */ jsxs61(Fragment48, { children: [
-    /* @__PURE__ */ jsx68(
+  return /* @__PURE__ */ jsxs63(Fragment50, { children: [
+    /* @__PURE__ */ jsx70(
       PageHeader,
       {
         title: "Storage",
         description: `Pools hold disks, cloud images and ISOs. The figures are those that ${session.value?.node ?? "this node"} sees.`,
-        children: /* @__PURE__ */ jsx68(
+        children: /* @__PURE__ */ jsx70(
           ActionBar,
           {
             primary: true,
@@ -6567,8 +6716,8 @@ function PoolList() {
         )
       }
     ),
-    /* @__PURE__ */ jsx68(SpaceWarnings, { of: resource.data?.pools ?? [] }),
-    /* @__PURE__ */ jsx68(Card, { flush: true, children: /* @__PURE__ */ jsx68(Loaded, { from: resource, children: ({ pools }) => /* @__PURE__ */ jsx68(
+    /* @__PURE__ */ jsx70(SpaceWarnings, { of: resource.data?.pools ?? [] }),
+    /* @__PURE__ */ jsx70(Card, { flush: true, children: /* @__PURE__ */ jsx70(Loaded, { from: resource, children: ({ pools }) => /* @__PURE__ */ jsx70(
       Table,
       {
         label: "Pools",
@@ -6577,7 +6726,7 @@ function PoolList() {
         rowKey: (pool) => pool.name,
         href: (pool) => url`/storage/${pool.name}`,
         sortBy: "Pool",
-        empty: /* @__PURE__ */ jsx68(Empty, { icon: HardDrive, title: "No pools yet", children: "VMs need a pool for their disks. A replicated pool needs only the nodes' own disks." })
+        empty: /* @__PURE__ */ jsx70(Empty, { icon: HardDrive2, title: "No pools yet", children: "VMs need a pool for their disks. A replicated pool needs only the nodes' own disks." })
       }
     ) }) })
   ] });
@@ -6585,28 +6734,28 @@ function PoolList() {
 var NODES2 = [
   {
     title: "Node",
-    cell: ({ node }) => /* @__PURE__ */ jsx68("a", { class: "name", href: url`/nodes/${node}`, children: node })
+    cell: ({ node }) => /* @__PURE__ */ jsx70("a", { class: "name", href: url`/nodes/${node}`, children: node })
   },
-  { title: "State", cell: (node) => /* @__PURE__ */ jsx68(Availability, { ...node }) },
+  { title: "State", cell: (node) => /* @__PURE__ */ jsx70(Availability, { ...node }) },
   {
     title: "Used",
     wrap: true,
     width: "60%",
-    cell: (node) => capitalize(node.unavailable) || /* @__PURE__ */ jsx68(Space, { label: `Use on ${node.node}`, of: node })
+    cell: (node) => capitalize(node.unavailable) || /* @__PURE__ */ jsx70(Space, { label: `Use on ${node.node}`, of: node })
   }
 ];
 function PoolPage({ name }) {
   const resource = useResource(url`/pools/${name}`, { everyMs: 1e4 });
   const pool = resource.data;
-  return /* @__PURE__ */ jsxs61(Fragment48, { children: [
-    /* @__PURE__ */ jsx68(
+  return /* @__PURE__ */ jsxs63(Fragment50, { children: [
+    /* @__PURE__ */ jsx70(
       PageHeader,
       {
         title: name,
         back: { label: "Storage", href: "/storage" },
-        badges: pool && /* @__PURE__ */ jsx68(Badge, { children: kindOf2(pool) }),
+        badges: pool && /* @__PURE__ */ jsx70(Badge, { children: kindOf2(pool) }),
         description: pool && KINDS6[pool.kind]?.hint,
-        children: pool && /* @__PURE__ */ jsx68(
+        children: pool && /* @__PURE__ */ jsx70(
           ActionBar,
           {
             primary: true,
@@ -6615,11 +6764,11 @@ function PoolPage({ name }) {
         )
       }
     ),
-    /* @__PURE__ */ jsx68(Loaded, { from: resource, children: (pool2) => /* @__PURE__ */ jsxs61(Fragment48, { children: [
-      /* @__PURE__ */ jsx68(SpaceWarnings, { of: pool2.nodes }),
-      /* @__PURE__ */ jsxs61("div", { class: "split", children: [
-        /* @__PURE__ */ jsx68(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx68(Table, { label: "Nodes", rows: pool2.nodes, columns: NODES2, rowKey: ({ node }) => node }) }),
-        /* @__PURE__ */ jsx68(Card, { title: "Settings", children: /* @__PURE__ */ jsx68(
+    /* @__PURE__ */ jsx70(Loaded, { from: resource, children: (pool2) => /* @__PURE__ */ jsxs63(Fragment50, { children: [
+      /* @__PURE__ */ jsx70(SpaceWarnings, { of: pool2.nodes }),
+      /* @__PURE__ */ jsxs63("div", { class: "split", children: [
+        /* @__PURE__ */ jsx70(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx70(Table, { label: "Nodes", rows: pool2.nodes, columns: NODES2, rowKey: ({ node }) => node }) }),
+        /* @__PURE__ */ jsx70(Card, { title: "Settings", children: /* @__PURE__ */ jsx70(
           Facts,
           {
             items: [
@@ -6630,20 +6779,20 @@ function PoolPage({ name }) {
           }
         ) })
       ] }),
-      pool2.disks.length > 0 && /* @__PURE__ */ jsx68(Copies, { pool: pool2 }),
-      /* @__PURE__ */ jsx68(Images, { pool: name })
+      pool2.disks.length > 0 && /* @__PURE__ */ jsx70(Copies, { pool: pool2 }),
+      /* @__PURE__ */ jsx70(Images, { pool: name })
     ] }) })
   ] });
 }
 
 // src/screens/overview/capacity.tsx
-import { Cpu as Cpu2, HardDrive as HardDrive2, MemoryStick as MemoryStick2, Monitor as Monitor3 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment49, jsx as jsx69, jsxs as jsxs62 } from "./lib-preact-3d10af82.js";
+import { Cpu as Cpu2, HardDrive as HardDrive3, MemoryStick as MemoryStick2, Monitor as Monitor3 } from "./lib-lucide-a0a83696.js";
+import { Fragment as Fragment51, jsx as jsx71, jsxs as jsxs64 } from "./lib-preact-3d10af82.js";
 function VmCount({ vms: vms2 }) {
   const machines = vms2?.filter((vm) => !vm.template) ?? [];
   const running = machines.filter((vm) => vm.phase === "started" || vm.phase === "migrating");
   const stopped = machines.filter((vm) => vm.phase === "stopped");
-  return /* @__PURE__ */ jsx69(
+  return /* @__PURE__ */ jsx71(
     Stat,
     {
       label: "Running VMs",
@@ -6651,7 +6800,7 @@ function VmCount({ vms: vms2 }) {
       href: "/vms",
       value: vms2 ? running.length.toLocaleString("en") : "\u2013",
       unit: vms2 && `of ${machines.length.toLocaleString("en")}`,
-      children: vms2 && /* @__PURE__ */ jsxs62("p", { class: "hint", children: [
+      children: vms2 && /* @__PURE__ */ jsxs64("p", { class: "hint", children: [
         machines.filter((vm) => vm.ha).length,
         " with HA \xB7 ",
         stopped.length,
@@ -6662,13 +6811,13 @@ function VmCount({ vms: vms2 }) {
 }
 function Share(props) {
   const { used, total, format } = props;
-  return /* @__PURE__ */ jsx69(
+  return /* @__PURE__ */ jsx71(
     Stat,
     {
       ...props,
       value: total === 0 && used === 0 ? "\u2013" : format(used),
       unit: total === void 0 ? "no limit" : total > 0 ? `of ${format(total)}` : "",
-      children: !!total && /* @__PURE__ */ jsx69(Meter, { label: props.label, value: used, max: total })
+      children: !!total && /* @__PURE__ */ jsx71(Meter, { label: props.label, value: used, max: total })
     }
   );
 }
@@ -6677,8 +6826,8 @@ function ClusterCapacity({ nodes, pools }) {
   const cpus = sum(reporting, (node) => node.cpus);
   const busy = sum(reporting, (node) => node.usage?.cpu_milli ?? 0) / 1e3;
   const space = sum(pools, (pool) => pool.capacity_bytes ?? 0);
-  return /* @__PURE__ */ jsxs62(Fragment49, { children: [
-    /* @__PURE__ */ jsx69(
+  return /* @__PURE__ */ jsxs64(Fragment51, { children: [
+    /* @__PURE__ */ jsx71(
       Stat,
       {
         label: "CPU",
@@ -6686,10 +6835,10 @@ function ClusterCapacity({ nodes, pools }) {
         href: "/nodes",
         value: cpus ? percent(busy, cpus) : "\u2013",
         unit: cpus ? `of ${plural(cpus, "CPU")}` : "",
-        children: cpus > 0 && /* @__PURE__ */ jsx69(Meter, { label: "CPU", value: busy, max: cpus, text: "" })
+        children: cpus > 0 && /* @__PURE__ */ jsx71(Meter, { label: "CPU", value: busy, max: cpus, text: "" })
       }
     ),
-    /* @__PURE__ */ jsx69(
+    /* @__PURE__ */ jsx71(
       Share,
       {
         label: "Memory",
@@ -6700,11 +6849,11 @@ function ClusterCapacity({ nodes, pools }) {
         total: sum(reporting, (node) => node.memory_bytes)
       }
     ),
-    /* @__PURE__ */ jsx69(
+    /* @__PURE__ */ jsx71(
       Share,
       {
         label: "Storage",
-        icon: HardDrive2,
+        icon: HardDrive3,
         href: "/storage",
         format: bytes,
         used: space - sum(pools, (pool) => pool.free_bytes ?? 0),
@@ -6714,9 +6863,9 @@ function ClusterCapacity({ nodes, pools }) {
   ] });
 }
 function QuotaUse({ quota, used }) {
-  return /* @__PURE__ */ jsxs62(Fragment49, { children: [
-    /* @__PURE__ */ jsx69(Share, { label: "vCPU quota", icon: Cpu2, format: String, used: used?.cpus ?? 0, total: quota.cpus }),
-    /* @__PURE__ */ jsx69(
+  return /* @__PURE__ */ jsxs64(Fragment51, { children: [
+    /* @__PURE__ */ jsx71(Share, { label: "vCPU quota", icon: Cpu2, format: String, used: used?.cpus ?? 0, total: quota.cpus }),
+    /* @__PURE__ */ jsx71(
       Share,
       {
         label: "Memory quota",
@@ -6726,42 +6875,42 @@ function QuotaUse({ quota, used }) {
         total: quota.memory_bytes
       }
     ),
-    /* @__PURE__ */ jsx69(Share, { label: "Disk quota", icon: HardDrive2, format: bytes, used: used?.disk_bytes ?? 0, total: quota.disk_bytes })
+    /* @__PURE__ */ jsx71(Share, { label: "Disk quota", icon: HardDrive3, format: bytes, used: used?.disk_bytes ?? 0, total: quota.disk_bytes })
   ] });
 }
-var COLUMNS12 = [
+var COLUMNS13 = [
   {
     title: "Node",
-    cell: (node) => /* @__PURE__ */ jsxs62("span", { class: "row", children: [
-      /* @__PURE__ */ jsx69("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
-      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx69(Badge, { children: "Leader" })
+    cell: (node) => /* @__PURE__ */ jsxs64("span", { class: "row", children: [
+      /* @__PURE__ */ jsx71("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
+      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx71(Badge, { children: "Leader" })
     ] })
   },
   {
     title: "State",
-    cell: (node) => /* @__PURE__ */ jsx69(Status, { state: node.draining && node.state === "online" ? "draining" : node.state })
+    cell: (node) => /* @__PURE__ */ jsx71(Status, { state: node.draining && node.state === "online" ? "draining" : node.state })
   },
   {
     title: "CPU",
     width: "24%",
     wideOnly: true,
-    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx69(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
+    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx71(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
   },
   {
     title: "Memory",
     width: "24%",
     wideOnly: true,
-    cell: ({ name, usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx69(Meter, { label: `Memory of ${name}`, value: usage.memory_used_bytes, max: memory_bytes }) : "\u2013"
+    cell: ({ name, usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx71(Meter, { label: `Memory of ${name}`, value: usage.memory_used_bytes, max: memory_bytes }) : "\u2013"
   },
   { title: "VMs", right: true, cell: (node) => node.vms.length }
 ];
 function NodeTable({ nodes }) {
-  return /* @__PURE__ */ jsx69(
+  return /* @__PURE__ */ jsx71(
     Table,
     {
       label: "Nodes",
       rows: nodes,
-      columns: COLUMNS12,
+      columns: COLUMNS13,
       rowKey: (node) => node.name,
       href: (node) => url`/nodes/${node.name}`
     }
@@ -6776,7 +6925,7 @@ import { useEffect as useEffect16, useState as useState18 } from "./lib-preact-3
 import { KeyRound as KeyRound3, Plus as Plus10, Trash2 as Trash213 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/users/rights.tsx
-import { Fragment as Fragment50, jsx as jsx70, jsxs as jsxs63 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment52, jsx as jsx72, jsxs as jsxs65 } from "./lib-preact-3d10af82.js";
 var GIB = 2 ** 30;
 var useGroups = () => useResource(can("Users.ListGroups") && "/groups");
 var rightsOf = (settings) => ({
@@ -6819,8 +6968,8 @@ function RightsFields({ value: rights2, onChange }) {
     value: rights2[key],
     onChange: (value) => onChange({ ...rights2, [key]: value })
   });
-  return /* @__PURE__ */ jsxs63(Fragment50, { children: [
-    /* @__PURE__ */ jsx70(
+  return /* @__PURE__ */ jsxs65(Fragment52, { children: [
+    /* @__PURE__ */ jsx72(
       SelectField,
       {
         label: "Role on the whole cluster",
@@ -6829,7 +6978,7 @@ function RightsFields({ value: rights2, onChange }) {
         ...bind("role")
       }
     ),
-    /* @__PURE__ */ jsx70(
+    /* @__PURE__ */ jsx72(
       RowsField,
       {
         label: "Grants",
@@ -6837,9 +6986,9 @@ function RightsFields({ value: rights2, onChange }) {
         hint: "A role on some VMs only. The operator of a tag can also create VMs with it.",
         blank: { role: "operator", on: "tag", name: "" },
         ...bind("grants"),
-        children: (bind2, grant) => /* @__PURE__ */ jsxs63(Fragment50, { children: [
-          /* @__PURE__ */ jsx70(SelectField, { label: "Granted role", options: ROLES2.slice(1, 3), ...bind2("role") }),
-          /* @__PURE__ */ jsx70(
+        children: (bind2, grant) => /* @__PURE__ */ jsxs65(Fragment52, { children: [
+          /* @__PURE__ */ jsx72(SelectField, { label: "Granted role", options: ROLES2.slice(1, 3), ...bind2("role") }),
+          /* @__PURE__ */ jsx72(
             SelectField,
             {
               label: "On",
@@ -6850,34 +6999,34 @@ function RightsFields({ value: rights2, onChange }) {
               ...bind2("on")
             }
           ),
-          /* @__PURE__ */ jsx70(TextField, { label: grant.on === "vm" ? "VM" : "Tag", required: true, ...bind2("name") })
+          /* @__PURE__ */ jsx72(TextField, { label: grant.on === "vm" ? "VM" : "Tag", required: true, ...bind2("name") })
         ] })
       }
     ),
-    /* @__PURE__ */ jsx70(Fieldset, { label: "Quota", hint: "Totals over the VMs that the operator grants cover.", children: /* @__PURE__ */ jsxs63("div", { class: "grid triples", children: [
-      /* @__PURE__ */ jsx70(NumberField, { label: "vCPUs", min: 0, placeholder: "No limit", ...bind("cpus") }),
-      /* @__PURE__ */ jsx70(NumberField, { label: "Memory (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("memory") }),
-      /* @__PURE__ */ jsx70(NumberField, { label: "Disk (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("disk") })
+    /* @__PURE__ */ jsx72(Fieldset, { label: "Quota", hint: "Totals over the VMs that the operator grants cover.", children: /* @__PURE__ */ jsxs65("div", { class: "grid triples", children: [
+      /* @__PURE__ */ jsx72(NumberField, { label: "vCPUs", min: 0, placeholder: "No limit", ...bind("cpus") }),
+      /* @__PURE__ */ jsx72(NumberField, { label: "Memory (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("memory") }),
+      /* @__PURE__ */ jsx72(NumberField, { label: "Disk (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("disk") })
     ] }) })
   ] });
 }
 function Role({ role }) {
-  if (!role) return /* @__PURE__ */ jsx70("span", { class: "muted", children: "None" });
-  return /* @__PURE__ */ jsx70(Badge, { tone: role === "admin" ? "info" : "neutral", children: capitalize(role) });
+  if (!role) return /* @__PURE__ */ jsx72("span", { class: "muted", children: "None" });
+  return /* @__PURE__ */ jsx72(Badge, { tone: role === "admin" ? "info" : "neutral", children: capitalize(role) });
 }
-var Names = ({ names }) => names.length > 0 ? /* @__PURE__ */ jsx70(Tags, { tags: names }) : /* @__PURE__ */ jsx70("span", { class: "muted", children: "None" });
-var Grants = ({ grants = [] }) => /* @__PURE__ */ jsx70(Names, { names: grants.map(({ role, vm, tag }) => `${role} of ${vm ? `VM ${vm}` : `tag ${tag}`}`) });
+var Names = ({ names }) => names.length > 0 ? /* @__PURE__ */ jsx72(Tags, { tags: names }) : /* @__PURE__ */ jsx72("span", { class: "muted", children: "None" });
+var Grants = ({ grants = [] }) => /* @__PURE__ */ jsx72(Names, { names: grants.map(({ role, vm, tag }) => `${role} of ${vm ? `VM ${vm}` : `tag ${tag}`}`) });
 function QuotaText({ quota }) {
   const limits = [
     quota?.cpus !== void 0 && plural(quota.cpus, "vCPU"),
     quota?.memory_bytes !== void 0 && `${bytes(quota.memory_bytes)} memory`,
     quota?.disk_bytes !== void 0 && `${bytes(quota.disk_bytes)} disk`
   ].filter(Boolean);
-  return limits.length > 0 ? /* @__PURE__ */ jsx70(Fragment50, { children: limits.join(", ") }) : /* @__PURE__ */ jsx70("span", { class: "muted", children: "No limit" });
+  return limits.length > 0 ? /* @__PURE__ */ jsx72(Fragment52, { children: limits.join(", ") }) : /* @__PURE__ */ jsx72("span", { class: "muted", children: "No limit" });
 }
 
 // src/screens/users/tokens.tsx
-import { Fragment as Fragment51, jsx as jsx71, jsxs as jsxs64 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment53, jsx as jsx73, jsxs as jsxs66 } from "./lib-preact-3d10af82.js";
 var shortName = (user2) => user2.replace(/@local$/, "");
 var LIFETIMES2 = [
   ...["7", "30", "90", "365"].map((days) => ({ value: days, label: `In ${days} days` })),
@@ -6889,8 +7038,8 @@ var createToken = (user2) => action({
   icon: Plus10,
   needs: "Users.CreateToken",
   initial: { name: "", description: "", role: "", days: "90" },
-  form: (form) => /* @__PURE__ */ jsxs64(Fragment51, { children: [
-    /* @__PURE__ */ jsx71(
+  form: (form) => /* @__PURE__ */ jsxs66(Fragment53, { children: [
+    /* @__PURE__ */ jsx73(
       TextField,
       {
         label: "Name",
@@ -6900,9 +7049,9 @@ var createToken = (user2) => action({
         ...form.bind("name")
       }
     ),
-    /* @__PURE__ */ jsx71(TextField, { label: "Description", placeholder: "What the token is for", ...form.bind("description") }),
-    /* @__PURE__ */ jsxs64("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx71(
+    /* @__PURE__ */ jsx73(TextField, { label: "Description", placeholder: "What the token is for", ...form.bind("description") }),
+    /* @__PURE__ */ jsxs66("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx73(
         SelectField,
         {
           label: "Rights",
@@ -6914,7 +7063,7 @@ var createToken = (user2) => action({
           ...form.bind("role")
         }
       ),
-      /* @__PURE__ */ jsx71(SelectField, { label: "Expires", options: LIFETIMES2, ...form.bind("days") })
+      /* @__PURE__ */ jsx73(SelectField, { label: "Expires", options: LIFETIMES2, ...form.bind("days") })
     ] })
   ] }),
   command: ({ name, description, role, days }) => clusterctl(
@@ -6922,14 +7071,14 @@ var createToken = (user2) => action({
     [option("--role", role), option("--ttl", days && `${days}d`), option("--description", description)]
   ),
   run: ({ days, ...token2 }) => api.post(url`/users/${user2}/tokens`, { ...token2, ttl_s: 86400 * Number(days) }),
-  result: ({ secret }) => /* @__PURE__ */ jsxs64(Fragment51, { children: [
-    /* @__PURE__ */ jsx71(Notice, { tone: "warn", children: "Copy the secret now. It is not shown again." }),
-    /* @__PURE__ */ jsx71(CodeBlock, { text: secret, copyLabel: "Copy secret" }),
-    /* @__PURE__ */ jsxs64("p", { class: "hint", children: [
+  result: ({ secret }) => /* @__PURE__ */ jsxs66(Fragment53, { children: [
+    /* @__PURE__ */ jsx73(Notice, { tone: "warn", children: "Copy the secret now. It is not shown again." }),
+    /* @__PURE__ */ jsx73(CodeBlock, { text: secret, copyLabel: "Copy secret" }),
+    /* @__PURE__ */ jsxs66("p", { class: "hint", children: [
       "Send it as ",
-      /* @__PURE__ */ jsx71("code", { children: "Authorization: Bearer SECRET" }),
+      /* @__PURE__ */ jsx73("code", { children: "Authorization: Bearer SECRET" }),
       " to ",
-      /* @__PURE__ */ jsx71("code", { children: location.origin + API }),
+      /* @__PURE__ */ jsx73("code", { children: location.origin + API }),
       "."
     ] })
   ] })
@@ -6944,26 +7093,26 @@ var revokeToken = ({ user: user2, name }) => action({
   run: () => api.delete(url`/users/${user2}/tokens/${name}`)
 });
 function Expiry({ unixS }) {
-  if (unixS === 0) return /* @__PURE__ */ jsx71("span", { class: "muted", children: "Never" });
-  return 1e3 * unixS < Date.now() ? /* @__PURE__ */ jsx71(Badge, { tone: "warn", children: "Expired" }) : /* @__PURE__ */ jsx71(Time, { unixMs: 1e3 * unixS });
+  if (unixS === 0) return /* @__PURE__ */ jsx73("span", { class: "muted", children: "Never" });
+  return 1e3 * unixS < Date.now() ? /* @__PURE__ */ jsx73(Badge, { tone: "warn", children: "Expired" }) : /* @__PURE__ */ jsx73(Time, { unixMs: 1e3 * unixS });
 }
-var COLUMNS13 = [
+var COLUMNS14 = [
   {
     title: "Token",
     wrap: true,
     sort: (token2) => token2.name,
-    cell: (token2) => /* @__PURE__ */ jsxs64(Fragment51, { children: [
-      /* @__PURE__ */ jsx71("span", { class: "name", children: token2.name }),
-      /* @__PURE__ */ jsx71("div", { class: "hint", children: token2.description })
+    cell: (token2) => /* @__PURE__ */ jsxs66(Fragment53, { children: [
+      /* @__PURE__ */ jsx73("span", { class: "name", children: token2.name }),
+      /* @__PURE__ */ jsx73("div", { class: "hint", children: token2.description })
     ] })
   },
   {
     title: "Rights",
     wideOnly: true,
-    cell: ({ role }) => role ? /* @__PURE__ */ jsx71(Role, { role }) : /* @__PURE__ */ jsx71("span", { class: "muted", children: "As the user" })
+    cell: ({ role }) => role ? /* @__PURE__ */ jsx73(Role, { role }) : /* @__PURE__ */ jsx73("span", { class: "muted", children: "As the user" })
   },
-  { title: "Created", wideOnly: true, cell: (token2) => /* @__PURE__ */ jsx71(Time, { unixMs: 1e3 * token2.created_unix_s }) },
-  { title: "Expires", cell: (token2) => /* @__PURE__ */ jsx71(Expiry, { unixS: token2.expires_unix_s }) },
+  { title: "Created", wideOnly: true, cell: (token2) => /* @__PURE__ */ jsx73(Time, { unixMs: 1e3 * token2.created_unix_s }) },
+  { title: "Expires", cell: (token2) => /* @__PURE__ */ jsx73(Expiry, { unixS: token2.expires_unix_s }) },
   actionColumn(
     (token2) => token2.name,
     (token2) => [revokeToken(token2)]
@@ -6971,21 +7120,21 @@ var COLUMNS13 = [
 ];
 function Tokens({ user: user2 }) {
   const resource = useResource(url`/users/${user2}/tokens`, { everyMs: 3e4 });
-  return /* @__PURE__ */ jsx71(Card, { title: "API tokens", flush: true, actions: /* @__PURE__ */ jsx71(ActionBar, { actions: [createToken(user2)] }), children: /* @__PURE__ */ jsx71(Loaded, { from: resource, children: ({ tokens }) => /* @__PURE__ */ jsx71(
+  return /* @__PURE__ */ jsx73(Card, { title: "API tokens", flush: true, actions: /* @__PURE__ */ jsx73(ActionBar, { actions: [createToken(user2)] }), children: /* @__PURE__ */ jsx73(Loaded, { from: resource, children: ({ tokens }) => /* @__PURE__ */ jsx73(
     Table,
     {
       label: "API tokens",
       rows: tokens,
-      columns: COLUMNS13,
+      columns: COLUMNS14,
       rowKey: (token2) => token2.name,
       sortBy: "Token",
-      empty: /* @__PURE__ */ jsx71(Empty, { icon: KeyRound3, title: "No tokens", children: "Scripts, Prometheus and Proxmox tools use a token in place of a password." })
+      empty: /* @__PURE__ */ jsx73(Empty, { icon: KeyRound3, title: "No tokens", children: "Scripts, Prometheus and Proxmox tools use a token in place of a password." })
     }
   ) }) });
 }
 
 // src/screens/users/credentials.tsx
-import { Fragment as Fragment52, jsx as jsx72, jsxs as jsxs65 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment54, jsx as jsx74, jsxs as jsxs67 } from "./lib-preact-3d10af82.js";
 var isMe = (user2) => user2 === session.value?.user;
 var PASSWORD_FIELD = { type: "password", autocomplete: "new-password", pattern: ".{8,}" };
 var setPassword = (user2, when) => action({
@@ -6996,8 +7145,8 @@ var setPassword = (user2, when) => action({
   when,
   description: isMe(user2) ? "All your sessions end, so you log in again with the new password. Your tokens keep working." : "The user's sessions end. Tokens keep working.",
   initial: { current_password: "", password: "", again: "" },
-  form: (form) => /* @__PURE__ */ jsxs65(Fragment52, { children: [
-    isMe(user2) && /* @__PURE__ */ jsx72(
+  form: (form) => /* @__PURE__ */ jsxs67(Fragment54, { children: [
+    isMe(user2) && /* @__PURE__ */ jsx74(
       TextField,
       {
         label: "Current password",
@@ -7006,7 +7155,7 @@ var setPassword = (user2, when) => action({
         ...form.bind("current_password")
       }
     ),
-    /* @__PURE__ */ jsx72(
+    /* @__PURE__ */ jsx74(
       TextField,
       {
         label: "New password",
@@ -7016,7 +7165,7 @@ var setPassword = (user2, when) => action({
         ...form.bind("password")
       }
     ),
-    /* @__PURE__ */ jsx72(
+    /* @__PURE__ */ jsx74(
       TextField,
       {
         label: "Repeat it",
@@ -7033,7 +7182,7 @@ var setPassword = (user2, when) => action({
 });
 function QrCode({ modules }) {
   const squares = modules.flatMap((row, y) => row.map((dark, x) => dark ? `M${x} ${y}h1v1h-1z` : ""));
-  return /* @__PURE__ */ jsx72("svg", { class: "qr", role: "img", "aria-label": "QR code", viewBox: `0 0 ${modules.length} ${modules.length}`, children: /* @__PURE__ */ jsx72("path", { d: squares.join(""), "shape-rendering": "crispEdges" }) });
+  return /* @__PURE__ */ jsx74("svg", { class: "qr", role: "img", "aria-label": "QR code", viewBox: `0 0 ${modules.length} ${modules.length}`, children: /* @__PURE__ */ jsx74("path", { d: squares.join(""), "shape-rendering": "crispEdges" }) });
 }
 function Enrolment({ user: user2, form }) {
   const [modules, setModules] = useState18();
@@ -7044,15 +7193,15 @@ function Enrolment({ user: user2, form }) {
       setModules(encode2(totp.uri, { border: 4 }).data);
     }, setError);
   }, []);
-  return /* @__PURE__ */ jsxs65(Fragment52, { children: [
-    modules ? /* @__PURE__ */ jsxs65("div", { class: "qr-row", children: [
-      /* @__PURE__ */ jsx72(QrCode, { modules }),
-      /* @__PURE__ */ jsxs65("div", { class: "grow stack tight", children: [
-        /* @__PURE__ */ jsx72("p", { children: "Scan the picture with an authenticator app, or give the app this key:" }),
-        /* @__PURE__ */ jsx72(CodeBlock, { text: form.values.secret, copyLabel: "Copy key" })
+  return /* @__PURE__ */ jsxs67(Fragment54, { children: [
+    modules ? /* @__PURE__ */ jsxs67("div", { class: "qr-row", children: [
+      /* @__PURE__ */ jsx74(QrCode, { modules }),
+      /* @__PURE__ */ jsxs67("div", { class: "grow stack tight", children: [
+        /* @__PURE__ */ jsx74("p", { children: "Scan the picture with an authenticator app, or give the app this key:" }),
+        /* @__PURE__ */ jsx74(CodeBlock, { text: form.values.secret, copyLabel: "Copy key" })
       ] })
-    ] }) : error ? /* @__PURE__ */ jsx72(ErrorNotice, { error }) : /* @__PURE__ */ jsx72(Loading, {}),
-    /* @__PURE__ */ jsx72(TextField, { label: "Code from the app", required: true, autocomplete: "one-time-code", ...form.bind("code") })
+    ] }) : error ? /* @__PURE__ */ jsx74(ErrorNotice, { error }) : /* @__PURE__ */ jsx74(Loading, {}),
+    /* @__PURE__ */ jsx74(TextField, { label: "Code from the app", required: true, autocomplete: "one-time-code", ...form.bind("code") })
   ] });
 }
 var enableTotp = (user2, when) => action({
@@ -7063,13 +7212,13 @@ var enableTotp = (user2, when) => action({
   needs: "Users.EnableTotp",
   when,
   initial: { secret: "", code: "" },
-  form: (form) => /* @__PURE__ */ jsx72(Enrolment, { user: user2, form }),
+  form: (form) => /* @__PURE__ */ jsx74(Enrolment, { user: user2, form }),
   valid: ({ secret }) => !!secret,
   command: () => clusterctl("user", "totp", "enable", shortName(user2)),
   run: ({ secret, code }) => api.post(url`/users/${user2}/totp/enable`, { secret, code: code.replace(/\s/g, "") }),
-  result: ({ recovery_codes }) => /* @__PURE__ */ jsxs65(Fragment52, { children: [
-    /* @__PURE__ */ jsx72(Notice, { tone: "warn", title: "Save these recovery codes now", children: "Each one replaces a code from the app once. They are not shown again." }),
-    /* @__PURE__ */ jsx72(CodeBlock, { text: recovery_codes.join("\n"), copyLabel: "Copy recovery codes" })
+  result: ({ recovery_codes }) => /* @__PURE__ */ jsxs67(Fragment54, { children: [
+    /* @__PURE__ */ jsx74(Notice, { tone: "warn", title: "Save these recovery codes now", children: "Each one replaces a code from the app once. They are not shown again." }),
+    /* @__PURE__ */ jsx74(CodeBlock, { text: recovery_codes.join("\n"), copyLabel: "Copy recovery codes" })
   ] })
 });
 var disableTotp = (user2, when) => action({
@@ -7080,7 +7229,7 @@ var disableTotp = (user2, when) => action({
   when,
   confirm: "The password alone is then enough to log in. The recovery codes are deleted.",
   initial: { code: "" },
-  form: (form) => isMe(user2) && /* @__PURE__ */ jsx72(
+  form: (form) => isMe(user2) && /* @__PURE__ */ jsx74(
     TextField,
     {
       label: "Code",
@@ -7095,61 +7244,61 @@ var disableTotp = (user2, when) => action({
 });
 
 // src/screens/users/account.tsx
-import { Fragment as Fragment53, jsx as jsx73, jsxs as jsxs66 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment55, jsx as jsx75, jsxs as jsxs68 } from "./lib-preact-3d10af82.js";
 function AccountPage() {
   const me = session.value;
   if (!me) return null;
   const { user: user2, totp } = me;
-  return /* @__PURE__ */ jsxs66(Fragment53, { children: [
-    /* @__PURE__ */ jsx73(PageHeader, { title: "Your account", description: `Logged in as ${user2}` }),
-    me.kind !== "user" && /* @__PURE__ */ jsxs66(Notice, { title: "This session began with a one-time link", children: [
+  return /* @__PURE__ */ jsxs68(Fragment55, { children: [
+    /* @__PURE__ */ jsx75(PageHeader, { title: "Your account", description: `Logged in as ${user2}` }),
+    me.kind !== "user" && /* @__PURE__ */ jsxs68(Notice, { title: "This session began with a one-time link", children: [
       "It acts as ",
       me.kind === "root" ? "root on the node" : `the certificate ${user2}`,
       ", which has no password and no tokens. Create a user to log in without a link."
     ] }),
-    me.quota && /* @__PURE__ */ jsx73("div", { class: "grid small", children: /* @__PURE__ */ jsx73(QuotaUse, { quota: me.quota, used: me.used }) }),
-    /* @__PURE__ */ jsxs66("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx73(Card, { title: "Profile and rights", children: /* @__PURE__ */ jsx73(
+    me.quota && /* @__PURE__ */ jsx75("div", { class: "grid small", children: /* @__PURE__ */ jsx75(QuotaUse, { quota: me.quota, used: me.used }) }),
+    /* @__PURE__ */ jsxs68("div", { class: "grid", children: [
+      /* @__PURE__ */ jsx75(Card, { title: "Profile and rights", children: /* @__PURE__ */ jsx75(
         Facts,
         {
           items: [
             ["User", user2],
             ["Full name", me.full_name],
             ["Email", me.email],
-            ["Role", /* @__PURE__ */ jsx73(Role, { role: me.role })],
-            ["Groups", /* @__PURE__ */ jsx73(Names, { names: me.groups })],
-            ["Grants", /* @__PURE__ */ jsx73(Grants, { grants: me.grants })]
+            ["Role", /* @__PURE__ */ jsx75(Role, { role: me.role })],
+            ["Groups", /* @__PURE__ */ jsx75(Names, { names: me.groups })],
+            ["Grants", /* @__PURE__ */ jsx75(Grants, { grants: me.grants })]
           ]
         }
       ) }),
-      me.kind === "user" && /* @__PURE__ */ jsx73(Card, { title: "Login", flush: true, children: /* @__PURE__ */ jsxs66("ul", { class: "list", children: [
-        /* @__PURE__ */ jsxs66("li", { class: "centered", children: [
-          /* @__PURE__ */ jsxs66("div", { class: "grow", children: [
-            /* @__PURE__ */ jsx73("strong", { children: "Password" }),
-            /* @__PURE__ */ jsx73("p", { class: "hint", children: me.realm === "local" ? "Changing it ends all your sessions." : `The realm ${me.realm} manages it.` })
+      me.kind === "user" && /* @__PURE__ */ jsx75(Card, { title: "Login", flush: true, children: /* @__PURE__ */ jsxs68("ul", { class: "list", children: [
+        /* @__PURE__ */ jsxs68("li", { class: "centered", children: [
+          /* @__PURE__ */ jsxs68("div", { class: "grow", children: [
+            /* @__PURE__ */ jsx75("strong", { children: "Password" }),
+            /* @__PURE__ */ jsx75("p", { class: "hint", children: me.realm === "local" ? "Changing it ends all your sessions." : `The realm ${me.realm} manages it.` })
           ] }),
-          /* @__PURE__ */ jsx73(ActionButton, { action: setPassword(user2, me.can_change_password) })
+          /* @__PURE__ */ jsx75(ActionButton, { action: setPassword(user2, me.can_change_password) })
         ] }),
-        /* @__PURE__ */ jsxs66("li", { class: "centered", children: [
-          /* @__PURE__ */ jsxs66("div", { class: "grow", children: [
-            /* @__PURE__ */ jsxs66("div", { class: "row", children: [
-              /* @__PURE__ */ jsx73("strong", { children: "Two-factor login" }),
-              /* @__PURE__ */ jsx73(Status, { state: totp ? "ok" : "", label: totp ? "On" : "Off" })
+        /* @__PURE__ */ jsxs68("li", { class: "centered", children: [
+          /* @__PURE__ */ jsxs68("div", { class: "grow", children: [
+            /* @__PURE__ */ jsxs68("div", { class: "row", children: [
+              /* @__PURE__ */ jsx75("strong", { children: "Two-factor login" }),
+              /* @__PURE__ */ jsx75(Status, { state: totp ? "ok" : "", label: totp ? "On" : "Off" })
             ] }),
-            /* @__PURE__ */ jsx73("p", { class: "hint", children: totp ? `${plural(me.recovery_codes_left, "recovery code")} left.` : me.can_use_totp ? "Asks for a code from an authenticator app at each login." : `The realm ${me.realm} manages it.` })
+            /* @__PURE__ */ jsx75("p", { class: "hint", children: totp ? `${plural(me.recovery_codes_left, "recovery code")} left.` : me.can_use_totp ? "Asks for a code from an authenticator app at each login." : `The realm ${me.realm} manages it.` })
           ] }),
-          /* @__PURE__ */ jsx73(ActionButton, { action: enableTotp(user2, me.can_use_totp && !totp) }),
-          /* @__PURE__ */ jsx73(ActionButton, { action: disableTotp(user2, me.can_use_totp && totp) })
+          /* @__PURE__ */ jsx75(ActionButton, { action: enableTotp(user2, me.can_use_totp && !totp) }),
+          /* @__PURE__ */ jsx75(ActionButton, { action: disableTotp(user2, me.can_use_totp && totp) })
         ] })
       ] }) })
     ] }),
-    me.can_manage_credentials && /* @__PURE__ */ jsx73(Tokens, { user: user2 })
+    me.can_manage_credentials && /* @__PURE__ */ jsx75(Tokens, { user: user2 })
   ] });
 }
 
 // src/screens/users/actions.tsx
-import { Link, Pencil as Pencil8, Plus as Plus11, Trash2 as Trash214, UserCheck, UserX } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment54, jsx as jsx74, jsxs as jsxs67 } from "./lib-preact-3d10af82.js";
+import { Link, Pencil as Pencil9, Plus as Plus11, Trash2 as Trash214, UserCheck, UserX } from "./lib-lucide-a0a83696.js";
+import { Fragment as Fragment56, jsx as jsx76, jsxs as jsxs69 } from "./lib-preact-3d10af82.js";
 var valuesOf2 = (user2) => ({
   name: user2?.name ?? "",
   password: "",
@@ -7173,10 +7322,10 @@ var options2 = (values, old) => [
 ];
 function UserFields({ form, creating }) {
   const groups = useGroups().data?.groups.map((group) => group.name) ?? [];
-  return /* @__PURE__ */ jsxs67(Fragment54, { children: [
-    /* @__PURE__ */ jsxs67("div", { class: "grid pairs", children: [
-      creating && /* @__PURE__ */ jsx74(NameField, { ...form.bind("name") }),
-      creating && /* @__PURE__ */ jsx74(
+  return /* @__PURE__ */ jsxs69(Fragment56, { children: [
+    /* @__PURE__ */ jsxs69("div", { class: "grid pairs", children: [
+      creating && /* @__PURE__ */ jsx76(NameField, { ...form.bind("name") }),
+      creating && /* @__PURE__ */ jsx76(
         TextField,
         {
           label: "Password",
@@ -7185,11 +7334,11 @@ function UserFields({ form, creating }) {
           ...form.bind("password")
         }
       ),
-      /* @__PURE__ */ jsx74(TextField, { label: "Full name", ...form.bind("full_name") }),
-      /* @__PURE__ */ jsx74(TextField, { label: "Email", type: "email", ...form.bind("email") })
+      /* @__PURE__ */ jsx76(TextField, { label: "Full name", ...form.bind("full_name") }),
+      /* @__PURE__ */ jsx76(TextField, { label: "Email", type: "email", ...form.bind("email") })
     ] }),
-    groups.length + form.values.groups.length > 0 && /* @__PURE__ */ jsx74(PickField, { label: "Groups", options: groups, ...form.bind("groups") }),
-    /* @__PURE__ */ jsx74(RightsFields, { ...form.bind("rights") })
+    groups.length + form.values.groups.length > 0 && /* @__PURE__ */ jsx76(PickField, { label: "Groups", options: groups, ...form.bind("groups") }),
+    /* @__PURE__ */ jsx76(RightsFields, { ...form.bind("rights") })
   ] });
 }
 var createUser = () => action({
@@ -7197,7 +7346,7 @@ var createUser = () => action({
   icon: Plus11,
   needs: "Users.Create",
   initial: valuesOf2(),
-  form: (form) => /* @__PURE__ */ jsx74(UserFields, { form, creating: true }),
+  form: (form) => /* @__PURE__ */ jsx76(UserFields, { form, creating: true }),
   command: (values) => clusterctl(
     ["user", "create", values.name || "NAME"],
     [options2(values, valuesOf2()), !!values.password && "--ask-password"]
@@ -7216,11 +7365,11 @@ function userActions(user2) {
       label: "Edit",
       title: `Edit user ${name}`,
       submit: "Save",
-      icon: Pencil8,
+      icon: Pencil9,
       needs: "Users.Update",
       when: local,
       initial: valuesOf2(user2),
-      form: (form) => /* @__PURE__ */ jsx74(UserFields, { form }),
+      form: (form) => /* @__PURE__ */ jsx76(UserFields, { form }),
       valid: (values) => JSON.stringify(values) !== JSON.stringify(valuesOf2(user2)),
       command: (values) => clusterctl("user", "set", name, options2(values, valuesOf2(user2))),
       run: (values) => update({ ...userSettings(values), disabled })
@@ -7235,9 +7384,9 @@ function userActions(user2) {
       description: `Whoever opens the link is logged in as ${name}. It works once, within 5 minutes.`,
       command: () => clusterctl("ui", "--user", name),
       run: () => api.post("/session/links", { user: user2.user }),
-      result: (link) => /* @__PURE__ */ jsxs67(Fragment54, { children: [
-        /* @__PURE__ */ jsx74(CodeBlock, { text: link.url, copyLabel: "Copy link" }),
-        /* @__PURE__ */ jsxs67("p", { class: "hint", children: [
+      result: (link) => /* @__PURE__ */ jsxs69(Fragment56, { children: [
+        /* @__PURE__ */ jsx76(CodeBlock, { text: link.url, copyLabel: "Copy link" }),
+        /* @__PURE__ */ jsxs69("p", { class: "hint", children: [
           "It works once, until ",
           dateTime(1e3 * link.expires_unix_s),
           "."
@@ -7271,32 +7420,32 @@ function userActions(user2) {
 }
 
 // src/screens/users/groups.tsx
-import { Pencil as Pencil9, Plus as Plus12, Trash2 as Trash215, UsersRound } from "./lib-lucide-a0a83696.js";
+import { Pencil as Pencil10, Plus as Plus12, Trash2 as Trash215, UsersRound } from "./lib-lucide-a0a83696.js";
 
 // src/screens/users/header.tsx
-import { Fragment as Fragment55, jsx as jsx75, jsxs as jsxs68 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment57, jsx as jsx77, jsxs as jsxs70 } from "./lib-preact-3d10af82.js";
 var TABS3 = [
   { id: "users", label: "Users", href: "/access" },
   { id: "groups", label: "Groups", href: "/access/groups" },
   { id: "realms", label: "Realms", href: "/access/realms" }
 ];
 function AccessHeader({ tab, create }) {
-  return /* @__PURE__ */ jsxs68(Fragment55, { children: [
-    /* @__PURE__ */ jsx75(PageHeader, { title: "Users and access", description: "Who can log in, and what they may do.", children: /* @__PURE__ */ jsx75(ActionBar, { primary: true, actions: [create] }) }),
-    /* @__PURE__ */ jsx75(Tabs, { current: tab, tabs: TABS3 })
+  return /* @__PURE__ */ jsxs70(Fragment57, { children: [
+    /* @__PURE__ */ jsx77(PageHeader, { title: "Users and access", description: "Who can log in, and what they may do.", children: /* @__PURE__ */ jsx77(ActionBar, { primary: true, actions: [create] }) }),
+    /* @__PURE__ */ jsx77(Tabs, { current: tab, tabs: TABS3 })
   ] });
 }
 
 // src/screens/users/groups.tsx
-import { Fragment as Fragment56, jsx as jsx76, jsxs as jsxs69 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment58, jsx as jsx78, jsxs as jsxs71 } from "./lib-preact-3d10af82.js";
 var createGroup2 = () => action({
   label: "Create group",
   icon: Plus12,
   needs: "Users.CreateGroup",
   initial: { name: "", rights: rightsOf() },
-  form: (form) => /* @__PURE__ */ jsxs69(Fragment56, { children: [
-    /* @__PURE__ */ jsx76(NameField, { ...form.bind("name") }),
-    /* @__PURE__ */ jsx76(RightsFields, { ...form.bind("rights") })
+  form: (form) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
+    /* @__PURE__ */ jsx78(NameField, { ...form.bind("name") }),
+    /* @__PURE__ */ jsx78(RightsFields, { ...form.bind("rights") })
   ] }),
   command: ({ name, rights: rights2 }) => clusterctl("group", "create", name || "NAME", rightsOptions(rights2)),
   run: ({ name, rights: rights2 }) => api.post("/groups", { name, settings: settingsOf2(rights2) })
@@ -7306,11 +7455,11 @@ var groupActions = ({ name, settings, revision, problem }) => [
     label: "Edit",
     title: `Edit group ${name}`,
     submit: "Save",
-    icon: Pencil9,
+    icon: Pencil10,
     needs: "Users.UpdateGroup",
     confirm: problem ? "The group's document cannot be read. Saving replaces all of it." : void 0,
     initial: { rights: rightsOf(settings) },
-    form: (form) => /* @__PURE__ */ jsx76(RightsFields, { ...form.bind("rights") }),
+    form: (form) => /* @__PURE__ */ jsx78(RightsFields, { ...form.bind("rights") }),
     valid: ({ rights: rights2 }) => JSON.stringify(rights2) !== JSON.stringify(rightsOf(settings)),
     command: ({ rights: rights2 }) => clusterctl("group", "set", name, rightsOptions(rights2, rightsOf(settings))),
     run: ({ rights: rights2 }) => api.put(url`/groups/${name}`, { settings: settingsOf2(rights2), revision })
@@ -7326,40 +7475,40 @@ var groupActions = ({ name, settings, revision, problem }) => [
     run: () => api.delete(url`/groups/${name}`)
   })
 ];
-var COLUMNS14 = [
+var COLUMNS15 = [
   {
     title: "Group",
     wrap: true,
     sort: (group) => group.name,
-    cell: (group) => /* @__PURE__ */ jsxs69(Fragment56, { children: [
-      /* @__PURE__ */ jsx76("span", { class: "name", children: group.name }),
-      /* @__PURE__ */ jsx76("div", { class: "hint error", children: group.problem })
+    cell: (group) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
+      /* @__PURE__ */ jsx78("span", { class: "name", children: group.name }),
+      /* @__PURE__ */ jsx78("div", { class: "hint error", children: group.problem })
     ] })
   },
-  { title: "Role", cell: (group) => /* @__PURE__ */ jsx76(Role, { role: group.settings?.role ?? "" }) },
-  { title: "Grants", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx76(Grants, { grants: group.settings?.grants }) },
-  { title: "Quota", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx76(QuotaText, { quota: group.settings?.quota }) },
+  { title: "Role", cell: (group) => /* @__PURE__ */ jsx78(Role, { role: group.settings?.role ?? "" }) },
+  { title: "Grants", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx78(Grants, { grants: group.settings?.grants }) },
+  { title: "Quota", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx78(QuotaText, { quota: group.settings?.quota }) },
   {
     title: "Members",
     wrap: true,
     wideOnly: true,
-    cell: (group) => someOf(group.members.map(shortName), 6) || /* @__PURE__ */ jsx76("span", { class: "muted", children: "None" })
+    cell: (group) => someOf(group.members.map(shortName), 6) || /* @__PURE__ */ jsx78("span", { class: "muted", children: "None" })
   },
   actionColumn((group) => group.name, groupActions)
 ];
 function GroupList() {
   const resource = useGroups();
-  return /* @__PURE__ */ jsxs69(Fragment56, { children: [
-    /* @__PURE__ */ jsx76(AccessHeader, { tab: "groups", create: createGroup2() }),
-    /* @__PURE__ */ jsx76(Card, { flush: true, children: /* @__PURE__ */ jsx76(Loaded, { from: resource, children: ({ groups }) => /* @__PURE__ */ jsx76(
+  return /* @__PURE__ */ jsxs71(Fragment58, { children: [
+    /* @__PURE__ */ jsx78(AccessHeader, { tab: "groups", create: createGroup2() }),
+    /* @__PURE__ */ jsx78(Card, { flush: true, children: /* @__PURE__ */ jsx78(Loaded, { from: resource, children: ({ groups }) => /* @__PURE__ */ jsx78(
       Table,
       {
         label: "Groups",
         rows: groups,
-        columns: COLUMNS14,
+        columns: COLUMNS15,
         rowKey: (group) => group.name,
         sortBy: "Group",
-        empty: /* @__PURE__ */ jsx76(Empty, { icon: UsersRound, title: "No groups yet", children: "A group gives its members a role, grants and a quota. Users of realms get all their rights this way." })
+        empty: /* @__PURE__ */ jsx78(Empty, { icon: UsersRound, title: "No groups yet", children: "A group gives its members a role, grants and a quota. Users of realms get all their rights this way." })
       }
     ) }) })
   ] });
@@ -7369,8 +7518,8 @@ function GroupList() {
 import { Building2, PlugZap as PlugZap2, Trash2 as Trash216 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/users/realm-form.tsx
-import { Pencil as Pencil10, Plus as Plus13 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment57, jsx as jsx77, jsxs as jsxs70 } from "./lib-preact-3d10af82.js";
+import { Pencil as Pencil11, Plus as Plus13 } from "./lib-lucide-a0a83696.js";
+import { Fragment as Fragment59, jsx as jsx79, jsxs as jsxs72 } from "./lib-preact-3d10af82.js";
 var REALMS = "access/realms/";
 var REALM_KINDS = {
   ldap: "LDAP",
@@ -7396,7 +7545,7 @@ function RealmFields({ form, old }) {
   const groups = useGroups().data?.groups.map((group) => group.name) ?? [];
   const { name, kind } = form.values;
   const oidc = kind === "oidc";
-  const secret = /* @__PURE__ */ jsx77(
+  const secret = /* @__PURE__ */ jsx79(
     TextField,
     {
       label: oidc ? "Client secret" : "Bind password",
@@ -7406,10 +7555,10 @@ function RealmFields({ form, old }) {
       ...form.bind("password")
     }
   );
-  return /* @__PURE__ */ jsxs70(Fragment57, { children: [
-    !old && /* @__PURE__ */ jsxs70("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx77(NameField, { ...form.bind("name") }),
-      /* @__PURE__ */ jsx77(
+  return /* @__PURE__ */ jsxs72(Fragment59, { children: [
+    !old && /* @__PURE__ */ jsxs72("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx79(NameField, { ...form.bind("name") }),
+      /* @__PURE__ */ jsx79(
         SelectField,
         {
           label: "Type",
@@ -7418,8 +7567,8 @@ function RealmFields({ form, old }) {
         }
       )
     ] }),
-    oidc ? /* @__PURE__ */ jsxs70(Fragment57, { children: [
-      /* @__PURE__ */ jsx77(
+    oidc ? /* @__PURE__ */ jsxs72(Fragment59, { children: [
+      /* @__PURE__ */ jsx79(
         TextField,
         {
           label: "Issuer URL",
@@ -7429,17 +7578,17 @@ function RealmFields({ form, old }) {
           ...form.bind("issuer")
         }
       ),
-      /* @__PURE__ */ jsxs70("div", { class: "grid pairs", children: [
-        /* @__PURE__ */ jsx77(TextField, { label: "Client ID", required: true, ...form.bind("client_id") }),
+      /* @__PURE__ */ jsxs72("div", { class: "grid pairs", children: [
+        /* @__PURE__ */ jsx79(TextField, { label: "Client ID", required: true, ...form.bind("client_id") }),
         secret
       ] })
-    ] }) : /* @__PURE__ */ jsxs70("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx77(TextField, { label: "Servers", required: true, placeholder: "ldaps://ldap.example.org", ...form.bind("servers") }),
-      /* @__PURE__ */ jsx77(TextField, { label: "Base DN", required: true, placeholder: "dc=example,dc=org", ...form.bind("base_dn") }),
-      /* @__PURE__ */ jsx77(TextField, { label: "Bind DN", placeholder: "Anonymous", ...form.bind("bind_dn") }),
+    ] }) : /* @__PURE__ */ jsxs72("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx79(TextField, { label: "Servers", required: true, placeholder: "ldaps://ldap.example.org", ...form.bind("servers") }),
+      /* @__PURE__ */ jsx79(TextField, { label: "Base DN", required: true, placeholder: "dc=example,dc=org", ...form.bind("base_dn") }),
+      /* @__PURE__ */ jsx79(TextField, { label: "Bind DN", placeholder: "Anonymous", ...form.bind("bind_dn") }),
       secret
     ] }),
-    /* @__PURE__ */ jsx77(
+    /* @__PURE__ */ jsx79(
       RowsField,
       {
         label: "Group mapping",
@@ -7447,20 +7596,20 @@ function RealmFields({ form, old }) {
         hint: groups.length > 0 ? "A user who is in no group cannot log in." : "Create a group first.",
         blank: { theirs: "", ours: "" },
         ...form.bind("mappings"),
-        children: (bind, { ours }) => /* @__PURE__ */ jsxs70(Fragment57, { children: [
-          /* @__PURE__ */ jsx77(TextField, { label: oidc ? "Value of the claim" : "DN of their group", required: true, ...bind("theirs") }),
-          /* @__PURE__ */ jsx77(SelectField, { label: "Holdfast group", required: true, options: [.../* @__PURE__ */ new Set([ours, ...groups])], ...bind("ours") })
+        children: (bind, { ours }) => /* @__PURE__ */ jsxs72(Fragment59, { children: [
+          /* @__PURE__ */ jsx79(TextField, { label: oidc ? "Value of the claim" : "DN of their group", required: true, ...bind("theirs") }),
+          /* @__PURE__ */ jsx79(SelectField, { label: "Holdfast group", required: true, options: [.../* @__PURE__ */ new Set([ours, ...groups])], ...bind("ours") })
         ] })
       }
     ),
-    /* @__PURE__ */ jsxs70(Advanced, { children: [
-      /* @__PURE__ */ jsx77(TextField, { label: "Name on the login page", placeholder: name, ...form.bind("description") }),
-      /* @__PURE__ */ jsx77(PickField, { label: "Groups of every user", options: groups, none: "None", ...form.bind("default_groups") }),
-      /* @__PURE__ */ jsx77("div", { class: "grid pairs", children: oidc ? /* @__PURE__ */ jsxs70(Fragment57, { children: [
-        /* @__PURE__ */ jsx77(TextField, { label: "User name claim", placeholder: "preferred_username", ...form.bind("username_claim") }),
-        /* @__PURE__ */ jsx77(TextField, { label: "Groups claim", placeholder: "groups", ...form.bind("groups_claim") })
-      ] }) : /* @__PURE__ */ jsxs70(Fragment57, { children: [
-        /* @__PURE__ */ jsx77(
+    /* @__PURE__ */ jsxs72(Advanced, { children: [
+      /* @__PURE__ */ jsx79(TextField, { label: "Name on the login page", placeholder: name, ...form.bind("description") }),
+      /* @__PURE__ */ jsx79(PickField, { label: "Groups of every user", options: groups, none: "None", ...form.bind("default_groups") }),
+      /* @__PURE__ */ jsx79("div", { class: "grid pairs", children: oidc ? /* @__PURE__ */ jsxs72(Fragment59, { children: [
+        /* @__PURE__ */ jsx79(TextField, { label: "User name claim", placeholder: "preferred_username", ...form.bind("username_claim") }),
+        /* @__PURE__ */ jsx79(TextField, { label: "Groups claim", placeholder: "groups", ...form.bind("groups_claim") })
+      ] }) : /* @__PURE__ */ jsxs72(Fragment59, { children: [
+        /* @__PURE__ */ jsx79(
           TextField,
           {
             label: "User attribute",
@@ -7468,9 +7617,9 @@ function RealmFields({ form, old }) {
             ...form.bind("user_attribute")
           }
         ),
-        /* @__PURE__ */ jsx77(TextField, { label: "User filter", placeholder: "None", ...form.bind("user_filter") })
+        /* @__PURE__ */ jsx79(TextField, { label: "User filter", placeholder: "None", ...form.bind("user_filter") })
       ] }) }),
-      /* @__PURE__ */ jsx77(
+      /* @__PURE__ */ jsx79(
         TextField,
         {
           label: "CA certificates (PEM)",
@@ -7518,10 +7667,10 @@ function setRealm(existing) {
     label: existing ? "Edit" : "Add realm",
     title: existing && `Edit realm ${existing.name}`,
     submit: existing && "Save",
-    icon: existing ? Pencil10 : Plus13,
+    icon: existing ? Pencil11 : Plus13,
     needs: "admin",
     initial: valuesOf3(old),
-    form: (form) => /* @__PURE__ */ jsx77(RealmFields, { form, old: existing }),
+    form: (form) => /* @__PURE__ */ jsx79(RealmFields, { form, old: existing }),
     command: (values) => withSecret(
       !!values.password && secretOf(old, values.name),
       existing ? configSet(pathOf(values.name), patchOf(old, values)) : createCommand(values)
@@ -7534,7 +7683,7 @@ function setRealm(existing) {
 }
 
 // src/screens/users/realms.tsx
-import { Fragment as Fragment58, jsx as jsx78, jsxs as jsxs71 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment60, jsx as jsx80, jsxs as jsxs73 } from "./lib-preact-3d10af82.js";
 function realmActions(realm) {
   const { name } = realm;
   const path = `${REALMS}${name}.toml`;
@@ -7546,12 +7695,12 @@ function realmActions(realm) {
       needs: "Users.CheckRealm",
       description: "Connects to the realm's server.",
       initial: { user: "" },
-      form: (form) => realm.value.kind !== "oidc" && /* @__PURE__ */ jsx78(TextField, { label: "User to look up", placeholder: "None", ...form.bind("user") }),
+      form: (form) => realm.value.kind !== "oidc" && /* @__PURE__ */ jsx80(TextField, { label: "User to look up", placeholder: "None", ...form.bind("user") }),
       command: ({ user: user2 }) => clusterctl("realm", "test", name, option("--user", user2)),
       run: (values) => api.post(url`/realms/${name}/check`, values),
-      result: ({ detail, groups }, { user: user2 }) => /* @__PURE__ */ jsxs71(Notice, { tone: "ok", children: [
-        /* @__PURE__ */ jsx78("p", { children: capitalize(detail) }),
-        user2 && /* @__PURE__ */ jsxs71("p", { children: [
+      result: ({ detail, groups }, { user: user2 }) => /* @__PURE__ */ jsxs73(Notice, { tone: "ok", children: [
+        /* @__PURE__ */ jsx80("p", { children: capitalize(detail) }),
+        user2 && /* @__PURE__ */ jsxs73("p", { children: [
           "Holdfast groups: ",
           groups.join(", ") || "none, so the user cannot log in"
         ] })
@@ -7571,13 +7720,13 @@ function realmActions(realm) {
     })
   ];
 }
-var COLUMNS15 = [
+var COLUMNS16 = [
   {
     title: "Realm",
     wrap: true,
-    cell: ({ name, value }) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
-      /* @__PURE__ */ jsx78("span", { class: "name", children: name }),
-      /* @__PURE__ */ jsx78("div", { class: "hint", children: value.description })
+    cell: ({ name, value }) => /* @__PURE__ */ jsxs73(Fragment60, { children: [
+      /* @__PURE__ */ jsx80("span", { class: "name", children: name }),
+      /* @__PURE__ */ jsx80("div", { class: "hint", children: value.description })
     ] })
   },
   { title: "Type", cell: ({ value }) => REALM_KINDS[value.kind ?? ""] ?? "Unknown" },
@@ -7585,20 +7734,20 @@ var COLUMNS15 = [
     title: "Server",
     wrap: true,
     wideOnly: true,
-    cell: ({ value }) => /* @__PURE__ */ jsx78("span", { class: "mono", children: value.issuer ?? value.servers?.join(", ") })
+    cell: ({ value }) => /* @__PURE__ */ jsx80("span", { class: "mono", children: value.issuer ?? value.servers?.join(", ") })
   },
   {
     title: "Groups",
     wideOnly: true,
-    cell: ({ value }) => /* @__PURE__ */ jsx78(Names, { names: [.../* @__PURE__ */ new Set([...Object.keys(value.groups ?? {}), ...value.default_groups ?? []])] })
+    cell: ({ value }) => /* @__PURE__ */ jsx80(Names, { names: [.../* @__PURE__ */ new Set([...Object.keys(value.groups ?? {}), ...value.default_groups ?? []])] })
   },
   actionColumn((realm) => realm.name, realmActions)
 ];
 function RealmList() {
   const resource = useResource(url`/documents?prefix=${REALMS}`);
-  return /* @__PURE__ */ jsxs71(Fragment58, { children: [
-    /* @__PURE__ */ jsx78(AccessHeader, { tab: "realms", create: setRealm() }),
-    /* @__PURE__ */ jsx78(Card, { flush: true, children: /* @__PURE__ */ jsx78(Loaded, { from: resource, children: ({ documents }) => /* @__PURE__ */ jsx78(
+  return /* @__PURE__ */ jsxs73(Fragment60, { children: [
+    /* @__PURE__ */ jsx80(AccessHeader, { tab: "realms", create: setRealm() }),
+    /* @__PURE__ */ jsx80(Card, { flush: true, children: /* @__PURE__ */ jsx80(Loaded, { from: resource, children: ({ documents }) => /* @__PURE__ */ jsx80(
       Table,
       {
         label: "Realms",
@@ -7607,9 +7756,9 @@ function RealmList() {
           revision,
           value
         })),
-        columns: COLUMNS15,
+        columns: COLUMNS16,
         rowKey: (realm) => realm.name,
-        empty: /* @__PURE__ */ jsx78(Empty, { icon: Building2, title: "Only local users can log in", children: "Add a realm for the users of an LDAP directory, Active Directory or an OpenID Connect provider." })
+        empty: /* @__PURE__ */ jsx80(Empty, { icon: Building2, title: "Only local users can log in", children: "Add a realm for the users of an LDAP directory, Active Directory or an OpenID Connect provider." })
       }
     ) }) })
   ] });
@@ -7617,82 +7766,82 @@ function RealmList() {
 
 // src/screens/users/users.tsx
 import { Users as Users2 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment59, jsx as jsx79, jsxs as jsxs72 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment61, jsx as jsx81, jsxs as jsxs74 } from "./lib-preact-3d10af82.js";
 var useUsers = () => useResource("/users", { everyMs: 3e4 });
 var pageOf = (user2) => url`/access/users/${shortName(user2.user)}`;
 function State({ user: user2 }) {
-  if (user2.settings?.disabled) return /* @__PURE__ */ jsx79(Status, { state: "disabled" });
-  return user2.problem ? /* @__PURE__ */ jsx79(Status, { state: "failed", label: "Blocked" }) : /* @__PURE__ */ jsx79(Status, { state: "active" });
+  if (user2.settings?.disabled) return /* @__PURE__ */ jsx81(Status, { state: "disabled" });
+  return user2.problem ? /* @__PURE__ */ jsx81(Status, { state: "failed", label: "Blocked" }) : /* @__PURE__ */ jsx81(Status, { state: "active" });
 }
 var loginOf = (user2) => [
   user2.realm === "local" ? user2.has_password && "password" : `realm ${user2.realm}`,
   user2.totp && "second factor",
   user2.tokens > 0 && plural(user2.tokens, "token")
 ].filter(Boolean).join(", ");
-var COLUMNS16 = [
+var COLUMNS17 = [
   {
     title: "User",
     wrap: true,
     sort: (user2) => user2.user,
-    cell: (user2) => /* @__PURE__ */ jsxs72(Fragment59, { children: [
-      /* @__PURE__ */ jsx79("a", { class: "name", href: pageOf(user2), children: shortName(user2.user) }),
-      /* @__PURE__ */ jsx79("div", { class: "hint", children: user2.settings?.full_name })
+    cell: (user2) => /* @__PURE__ */ jsxs74(Fragment61, { children: [
+      /* @__PURE__ */ jsx81("a", { class: "name", href: pageOf(user2), children: shortName(user2.user) }),
+      /* @__PURE__ */ jsx81("div", { class: "hint", children: user2.settings?.full_name })
     ] })
   },
-  { title: "Role", sort: (user2) => user2.effective_role, cell: (user2) => /* @__PURE__ */ jsx79(Role, { role: user2.effective_role }) },
-  { title: "Groups", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx79(Names, { names: user2.settings?.groups ?? [] }) },
-  { title: "Own grants", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx79(Grants, { grants: user2.settings?.grants }) },
+  { title: "Role", sort: (user2) => user2.effective_role, cell: (user2) => /* @__PURE__ */ jsx81(Role, { role: user2.effective_role }) },
+  { title: "Groups", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx81(Names, { names: user2.settings?.groups ?? [] }) },
+  { title: "Own grants", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx81(Grants, { grants: user2.settings?.grants }) },
   {
     title: "Credentials",
     wideOnly: true,
-    cell: (user2) => capitalize(loginOf(user2)) || /* @__PURE__ */ jsx79("span", { class: "muted", children: "None" })
+    cell: (user2) => capitalize(loginOf(user2)) || /* @__PURE__ */ jsx81("span", { class: "muted", children: "None" })
   },
-  { title: "State", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx79(State, { user: user2 }) },
+  { title: "State", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx81(State, { user: user2 }) },
   actionColumn((user2) => shortName(user2.user), userActions)
 ];
 function UserList() {
   const resource = useUsers();
   const text = query("q").trim().toLowerCase();
   const matches2 = ({ user: user2, settings, effective_role }) => [user2, effective_role, settings?.full_name, settings?.email, settings?.groups].join(" ").toLowerCase().includes(text);
-  return /* @__PURE__ */ jsxs72(Fragment59, { children: [
-    /* @__PURE__ */ jsx79(AccessHeader, { tab: "users", create: createUser() }),
-    /* @__PURE__ */ jsx79("div", { class: "row", children: /* @__PURE__ */ jsx79(SearchBox, { label: "Filter users", value: query("q"), onChange: (to) => setQuery("q", to) }) }),
-    /* @__PURE__ */ jsx79(Card, { flush: true, children: /* @__PURE__ */ jsx79(Loaded, { from: resource, children: ({ users }) => /* @__PURE__ */ jsx79(
+  return /* @__PURE__ */ jsxs74(Fragment61, { children: [
+    /* @__PURE__ */ jsx81(AccessHeader, { tab: "users", create: createUser() }),
+    /* @__PURE__ */ jsx81("div", { class: "row", children: /* @__PURE__ */ jsx81(SearchBox, { label: "Filter users", value: query("q"), onChange: (to) => setQuery("q", to) }) }),
+    /* @__PURE__ */ jsx81(Card, { flush: true, children: /* @__PURE__ */ jsx81(Loaded, { from: resource, children: ({ users }) => /* @__PURE__ */ jsx81(
       Table,
       {
         label: "Users",
         rows: users.filter(matches2),
-        columns: COLUMNS16,
+        columns: COLUMNS17,
         rowKey: (user2) => user2.user,
         href: pageOf,
         sortBy: "User",
-        empty: /* @__PURE__ */ jsx79(Empty, { icon: Users2, title: users.length > 0 ? "No user matches" : "No users yet", children: users.length === 0 && "Create an administrator, so that you can log in without a one-time link." })
+        empty: /* @__PURE__ */ jsx81(Empty, { icon: Users2, title: users.length > 0 ? "No user matches" : "No users yet", children: users.length === 0 && "Create an administrator, so that you can log in without a one-time link." })
       }
     ) }) })
   ] });
 }
 function UserDetails({ user: user2 }) {
   const { settings } = user2;
-  return /* @__PURE__ */ jsxs72(Fragment59, { children: [
-    user2.problem && /* @__PURE__ */ jsx79(Notice, { tone: "warn", children: capitalize(user2.problem) }),
-    /* @__PURE__ */ jsxs72("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx79(Card, { title: "Rights", children: /* @__PURE__ */ jsx79(
+  return /* @__PURE__ */ jsxs74(Fragment61, { children: [
+    user2.problem && /* @__PURE__ */ jsx81(Notice, { tone: "warn", children: capitalize(user2.problem) }),
+    /* @__PURE__ */ jsxs74("div", { class: "grid", children: [
+      /* @__PURE__ */ jsx81(Card, { title: "Rights", children: /* @__PURE__ */ jsx81(
         Facts,
         {
           items: [
-            ["Role", /* @__PURE__ */ jsx79(Role, { role: user2.effective_role })],
-            ["Groups", /* @__PURE__ */ jsx79(Names, { names: settings?.groups ?? [] })],
-            ["Own grants", /* @__PURE__ */ jsx79(Grants, { grants: settings?.grants })],
-            ["Own quota", /* @__PURE__ */ jsx79(QuotaText, { quota: settings?.quota })]
+            ["Role", /* @__PURE__ */ jsx81(Role, { role: user2.effective_role })],
+            ["Groups", /* @__PURE__ */ jsx81(Names, { names: settings?.groups ?? [] })],
+            ["Own grants", /* @__PURE__ */ jsx81(Grants, { grants: settings?.grants })],
+            ["Own quota", /* @__PURE__ */ jsx81(QuotaText, { quota: settings?.quota })]
           ]
         }
       ) }),
-      /* @__PURE__ */ jsx79(
+      /* @__PURE__ */ jsx81(
         Card,
         {
           title: "Login",
-          actions: /* @__PURE__ */ jsx79(Button, { small: true, href: url`/audit?user=${user2.user}`, children: "Audit log" }),
-          children: /* @__PURE__ */ jsx79(
+          actions: /* @__PURE__ */ jsx81(Button, { small: true, href: url`/audit?user=${user2.user}`, children: "Audit log" }),
+          children: /* @__PURE__ */ jsx81(
             Facts,
             {
               items: [
@@ -7706,29 +7855,29 @@ function UserDetails({ user: user2 }) {
         }
       )
     ] }),
-    /* @__PURE__ */ jsx79(Tokens, { user: user2.user })
+    /* @__PURE__ */ jsx81(Tokens, { user: user2.user })
   ] });
 }
 function UserPage({ name }) {
   const resource = useUsers();
   const user2 = resource.data?.users.find(({ user: user3 }) => shortName(user3) === shortName(name));
-  return /* @__PURE__ */ jsxs72(Fragment59, { children: [
-    /* @__PURE__ */ jsx79(
+  return /* @__PURE__ */ jsxs74(Fragment61, { children: [
+    /* @__PURE__ */ jsx81(
       PageHeader,
       {
         title: shortName(name),
         back: { label: "Users", href: "/access" },
-        badges: user2 && /* @__PURE__ */ jsx79(State, { user: user2 }),
+        badges: user2 && /* @__PURE__ */ jsx81(State, { user: user2 }),
         description: user2?.settings?.full_name,
-        children: user2 && /* @__PURE__ */ jsx79(ActionBar, { actions: userActions(user2) })
+        children: user2 && /* @__PURE__ */ jsx81(ActionBar, { actions: userActions(user2) })
       }
     ),
-    /* @__PURE__ */ jsx79(Loaded, { from: resource, children: () => user2 ? /* @__PURE__ */ jsx79(UserDetails, { user: user2 }) : /* @__PURE__ */ jsx79(Empty, { icon: Users2, title: "There is no such user" }) })
+    /* @__PURE__ */ jsx81(Loaded, { from: resource, children: () => user2 ? /* @__PURE__ */ jsx81(UserDetails, { user: user2 }) : /* @__PURE__ */ jsx81(Empty, { icon: Users2, title: "There is no such user" }) })
   ] });
 }
 
 // src/screens/cluster/index.tsx
-import { jsx as jsx80 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx82 } from "./lib-preact-3d10af82.js";
 var page = (path, needs, render2, nav) => ({
   path,
   render: render2,
@@ -7745,33 +7894,33 @@ var infrastructure = entryIn("Infrastructure");
 var administration = entryIn("Administration");
 var cluster = {
   routes: [
-    page("/nodes", "viewer", () => /* @__PURE__ */ jsx80(NodeList, {}), infrastructure(40, "Nodes", Server2)),
-    page("/nodes/:name/:tab?", "viewer", ({ name = "", tab }) => /* @__PURE__ */ jsx80(NodePage, { name, tab }, name)),
+    page("/nodes", "viewer", () => /* @__PURE__ */ jsx82(NodeList, {}), infrastructure(40, "Nodes", Server2)),
+    page("/nodes/:name/:tab?", "viewer", ({ name = "", tab }) => /* @__PURE__ */ jsx82(NodePage, { name, tab }, name)),
     page(
       "/ha/:tab?",
       "viewer",
-      ({ tab }) => /* @__PURE__ */ jsx80(HaPage, { tab }),
+      ({ tab }) => /* @__PURE__ */ jsx82(HaPage, { tab }),
       infrastructure(41, "High availability", ShieldCheck6)
     ),
-    page("/storage", "viewer", () => /* @__PURE__ */ jsx80(PoolList, {}), infrastructure(42, "Storage", HardDrive3)),
-    page("/storage/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx80(PoolPage, { name }, name)),
-    page("/networks", "viewer", () => /* @__PURE__ */ jsx80(NetworkList, {}), infrastructure(43, "Networks", Network)),
-    page("/networks/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx80(NetworkPage, { name }, name)),
-    page("/firewall", "viewer", () => /* @__PURE__ */ jsx80(FirewallPage, {}), infrastructure(44, "Firewall", BrickWall2)),
-    page("/access", "Users.List", () => /* @__PURE__ */ jsx80(UserList, {}), administration(50, "Users and access", Users3)),
-    page("/access/users/:name", "Users.List", ({ name = "" }) => /* @__PURE__ */ jsx80(UserPage, { name }, name)),
-    page("/access/groups", "Users.List", () => /* @__PURE__ */ jsx80(GroupList, {})),
-    page("/access/realms", "Users.List", () => /* @__PURE__ */ jsx80(RealmList, {})),
-    page("/history", "viewer", () => /* @__PURE__ */ jsx80(HistoryPage, {}), administration(51, "History", History2)),
-    page("/audit", "Audit.List", () => /* @__PURE__ */ jsx80(AuditPage, {}), administration(52, "Audit log", ScrollText2)),
+    page("/storage", "viewer", () => /* @__PURE__ */ jsx82(PoolList, {}), infrastructure(42, "Storage", HardDrive4)),
+    page("/storage/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx82(PoolPage, { name }, name)),
+    page("/networks", "viewer", () => /* @__PURE__ */ jsx82(NetworkList, {}), infrastructure(43, "Networks", Network2)),
+    page("/networks/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx82(NetworkPage, { name }, name)),
+    page("/firewall", "viewer", () => /* @__PURE__ */ jsx82(FirewallPage, {}), infrastructure(44, "Firewall", BrickWall2)),
+    page("/access", "Users.List", () => /* @__PURE__ */ jsx82(UserList, {}), administration(50, "Users and access", Users3)),
+    page("/access/users/:name", "Users.List", ({ name = "" }) => /* @__PURE__ */ jsx82(UserPage, { name }, name)),
+    page("/access/groups", "Users.List", () => /* @__PURE__ */ jsx82(GroupList, {})),
+    page("/access/realms", "Users.List", () => /* @__PURE__ */ jsx82(RealmList, {})),
+    page("/history", "viewer", () => /* @__PURE__ */ jsx82(HistoryPage, {}), administration(51, "History", History2)),
+    page("/audit", "Audit.List", () => /* @__PURE__ */ jsx82(AuditPage, {}), administration(52, "Audit log", ScrollText2)),
     page(
       "/settings/:tab?",
       "viewer",
-      ({ tab }) => /* @__PURE__ */ jsx80(SettingsPage, { tab }),
+      ({ tab }) => /* @__PURE__ */ jsx82(SettingsPage, { tab }),
       administration(53, "Settings", Settings)
     ),
-    { path: "/reference", render: () => /* @__PURE__ */ jsx80(ReferencePage, {}), nav: administration(54, "API reference", BookOpen) },
-    { path: "/account", render: () => /* @__PURE__ */ jsx80(AccountPage, {}) }
+    { path: "/reference", render: () => /* @__PURE__ */ jsx82(ReferencePage, {}), nav: administration(54, "API reference", BookOpen) },
+    { path: "/account", render: () => /* @__PURE__ */ jsx82(AccountPage, {}) }
   ],
   actions: ({ nodes }) => [
     ...nodes.flatMap(nodeActions),
@@ -7786,23 +7935,23 @@ var cluster = {
 // src/screens/overview/overview.tsx
 import { CircleCheck as CircleCheck3, ListChecks, Lock, Plus as Plus14 } from "./lib-lucide-a0a83696.js";
 import { useState as useState19 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment60, jsx as jsx81, jsxs as jsxs73 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment62, jsx as jsx83, jsxs as jsxs75 } from "./lib-preact-3d10af82.js";
 var FIRST_FINDINGS = 5;
 var RECENT_TASKS = 5;
 function Findings({ found }) {
   const [all, setAll] = useState19(false);
-  return /* @__PURE__ */ jsxs73("ul", { class: "list", children: [
+  return /* @__PURE__ */ jsxs75("ul", { class: "list", children: [
     (all ? found : found.slice(0, FIRST_FINDINGS)).map(({ tone, title, detail, href }) => {
       const Icon = TONE_ICONS[tone];
-      return /* @__PURE__ */ jsxs73("li", { children: [
-        /* @__PURE__ */ jsx81(Icon, { class: `toned tone-${tone}` }),
-        /* @__PURE__ */ jsxs73("div", { class: "grow", children: [
-          /* @__PURE__ */ jsx81("a", { class: "name", href, children: title }),
-          /* @__PURE__ */ jsx81("p", { class: "hint", children: /* @__PURE__ */ jsx81(Prose, { text: detail }) })
+      return /* @__PURE__ */ jsxs75("li", { children: [
+        /* @__PURE__ */ jsx83(Icon, { class: `toned tone-${tone}` }),
+        /* @__PURE__ */ jsxs75("div", { class: "grow", children: [
+          /* @__PURE__ */ jsx83("a", { class: "name", href, children: title }),
+          /* @__PURE__ */ jsx83("p", { class: "hint", children: /* @__PURE__ */ jsx83(Prose, { text: detail }) })
         ] })
       ] }, title + (detail ?? ""));
     }),
-    !all && found.length > FIRST_FINDINGS && /* @__PURE__ */ jsx81("li", { children: /* @__PURE__ */ jsxs73(Button, { small: true, onClick: () => setAll(true), children: [
+    !all && found.length > FIRST_FINDINGS && /* @__PURE__ */ jsx83("li", { children: /* @__PURE__ */ jsxs75(Button, { small: true, onClick: () => setAll(true), children: [
       "Show all ",
       found.length
     ] }) })
@@ -7814,9 +7963,9 @@ function Overview() {
   const [vms2, nodes, pools, ha, tasks] = [useVms(), useNodes(USAGE_MS), usePools(), useHa(), useTasks()];
   const jobs = useJobs().data?.jobs;
   if (!can("viewer", "any")) {
-    return /* @__PURE__ */ jsxs73(Fragment60, { children: [
-      /* @__PURE__ */ jsx81(PageHeader, { title: "Overview" }),
-      /* @__PURE__ */ jsx81(Card, { children: /* @__PURE__ */ jsx81(Empty, { icon: Lock, title: "You have no access yet", children: "Ask an administrator for a role, or for a grant on your VMs." }) })
+    return /* @__PURE__ */ jsxs75(Fragment62, { children: [
+      /* @__PURE__ */ jsx83(PageHeader, { title: "Overview" }),
+      /* @__PURE__ */ jsx83(Card, { children: /* @__PURE__ */ jsx83(Empty, { icon: Lock, title: "You have no access yet", children: "Ask an administrator for a role, or for a grant on your VMs." }) })
     ] });
   }
   const found = findings({
@@ -7828,36 +7977,36 @@ function Overview() {
   const loading = sources.some((source) => !source.data && !source.error);
   const uncertain = readOnly.value || !connected.value || sources.some((source) => source.error);
   const online = nodes.data?.nodes.filter((node) => node.state === "online").length;
-  const health = readOnly.value ? /* @__PURE__ */ jsx81(Status, { state: "failed", label: "No quorum" }) : found[0] ? /* @__PURE__ */ jsx81(Status, { state: "", tone: found[0].tone, label: plural(found.length, "issue") }) : !loading && !uncertain && /* @__PURE__ */ jsx81(Status, { state: "ok", label: "Healthy" });
-  return /* @__PURE__ */ jsxs73(Fragment60, { children: [
-    /* @__PURE__ */ jsx81(
+  const health = readOnly.value ? /* @__PURE__ */ jsx83(Status, { state: "failed", label: "No quorum" }) : found[0] ? /* @__PURE__ */ jsx83(Status, { state: "", tone: found[0].tone, label: plural(found.length, "issue") }) : !loading && !uncertain && /* @__PURE__ */ jsx83(Status, { state: "ok", label: "Healthy" });
+  return /* @__PURE__ */ jsxs75(Fragment62, { children: [
+    /* @__PURE__ */ jsx83(
       PageHeader,
       {
         title: "Overview",
         badges: health,
         description: wholeCluster && nodes.data && !readOnly.value ? `Cluster ${me?.cluster ?? ""} \xB7 ${online ?? 0} of ${plural(nodes.data.nodes.length, "node")} online` : `Cluster ${me?.cluster ?? ""}`,
-        children: !readOnly.value && (can("Vms.Create") || !!me?.create_tags.length) && /* @__PURE__ */ jsx81(Button, { variant: "primary", icon: Plus14, href: "/create", children: "Create VM" })
+        children: !readOnly.value && (can("Vms.Create") || !!me?.create_tags.length) && /* @__PURE__ */ jsx83(Button, { variant: "primary", icon: Plus14, href: "/create", children: "Create VM" })
       }
     ),
-    /* @__PURE__ */ jsxs73("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx81(VmCount, { vms: vms2.data?.vms }),
-      wholeCluster && /* @__PURE__ */ jsx81(ClusterCapacity, { nodes: nodes.data?.nodes ?? [], pools: pools.data?.pools ?? [] }),
-      me?.quota && /* @__PURE__ */ jsx81(QuotaUse, { quota: me.quota, used: me.used })
+    /* @__PURE__ */ jsxs75("div", { class: "grid small", children: [
+      /* @__PURE__ */ jsx83(VmCount, { vms: vms2.data?.vms }),
+      wholeCluster && /* @__PURE__ */ jsx83(ClusterCapacity, { nodes: nodes.data?.nodes ?? [], pools: pools.data?.pools ?? [] }),
+      me?.quota && /* @__PURE__ */ jsx83(QuotaUse, { quota: me.quota, used: me.used })
     ] }),
-    /* @__PURE__ */ jsxs73("div", { class: wholeCluster ? "split" : "stack", children: [
-      /* @__PURE__ */ jsxs73("div", { class: "stack", children: [
-        /* @__PURE__ */ jsx81(Card, { title: "Needs attention", flush: true, children: found.length > 0 ? /* @__PURE__ */ jsx81(Findings, { found }) : loading ? /* @__PURE__ */ jsx81(Loading, {}) : uncertain ? /* @__PURE__ */ jsx81(Empty, { icon: TONE_ICONS.warn, tone: "warn", title: "The current state is not known", children: sources.find((source) => source.error)?.error?.message }) : /* @__PURE__ */ jsx81(Empty, { icon: CircleCheck3, tone: "ok", title: "Nothing needs attention", children: wholeCluster ? "Nodes, VMs, pools and HA report no problems." : "Your VMs report no problems." }) }),
-        wholeCluster && /* @__PURE__ */ jsx81(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx81(Loaded, { from: nodes, children: (list) => /* @__PURE__ */ jsx81(NodeTable, { nodes: list.nodes }) }) })
+    /* @__PURE__ */ jsxs75("div", { class: wholeCluster ? "split" : "stack", children: [
+      /* @__PURE__ */ jsxs75("div", { class: "stack", children: [
+        /* @__PURE__ */ jsx83(Card, { title: "Needs attention", flush: true, children: found.length > 0 ? /* @__PURE__ */ jsx83(Findings, { found }) : loading ? /* @__PURE__ */ jsx83(Loading, {}) : uncertain ? /* @__PURE__ */ jsx83(Empty, { icon: TONE_ICONS.warn, tone: "warn", title: "The current state is not known", children: sources.find((source) => source.error)?.error?.message }) : /* @__PURE__ */ jsx83(Empty, { icon: CircleCheck3, tone: "ok", title: "Nothing needs attention", children: wholeCluster ? "Nodes, VMs, pools and HA report no problems." : "Your VMs report no problems." }) }),
+        wholeCluster && /* @__PURE__ */ jsx83(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx83(Loaded, { from: nodes, children: (list) => /* @__PURE__ */ jsx83(NodeTable, { nodes: list.nodes }) }) })
       ] }),
-      can("Monitoring.ListLosses") && /* @__PURE__ */ jsx81(Losses, {})
+      can("Monitoring.ListLosses") && /* @__PURE__ */ jsx83(Losses, {})
     ] }),
-    /* @__PURE__ */ jsx81(
+    /* @__PURE__ */ jsx83(
       Card,
       {
         title: "Recent tasks",
         flush: true,
-        actions: /* @__PURE__ */ jsx81(Button, { small: true, href: "/tasks", children: "View all" }),
-        children: /* @__PURE__ */ jsx81(Loaded, { from: tasks, children: (list) => list.tasks.length > 0 ? /* @__PURE__ */ jsx81(TaskTable, { tasks: list.tasks.slice(0, RECENT_TASKS) }) : /* @__PURE__ */ jsx81(Empty, { icon: ListChecks, title: "No tasks yet" }) })
+        actions: /* @__PURE__ */ jsx83(Button, { small: true, href: "/tasks", children: "View all" }),
+        children: /* @__PURE__ */ jsx83(Loaded, { from: tasks, children: (list) => list.tasks.length > 0 ? /* @__PURE__ */ jsx83(TaskTable, { tasks: list.tasks.slice(0, RECENT_TASKS) }) : /* @__PURE__ */ jsx83(Empty, { icon: ListChecks, title: "No tasks yet" }) })
       }
     )
   ] });
@@ -7867,7 +8016,7 @@ function Overview() {
 import { ListChecks as ListChecks2, SearchX as SearchX2 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/tasks/unfinished.tsx
-import { jsx as jsx82 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx84 } from "./lib-preact-3d10af82.js";
 function resolve(task, forget) {
   const label = forget ? "Forget" : "Resolve";
   const cleanup = task.pending.join(", ") || "nothing";
@@ -7882,7 +8031,7 @@ function resolve(task, forget) {
     run: () => api.post(url`/operations/${task.id}/resolve`, { forget })
   });
 }
-var COLUMNS17 = [
+var COLUMNS18 = [
   { title: "Task", sort: (task) => task.task_id, cell: (task) => `${task.task_id} (${task.kind} ${task.vm})` },
   { title: "State", cell: (task) => capitalize(task.state) },
   { title: "Cleanup", wideOnly: true, cell: (task) => task.pending.join(", ") },
@@ -7890,7 +8039,7 @@ var COLUMNS17 = [
   {
     title: "Actions",
     right: true,
-    cell: (task) => /* @__PURE__ */ jsx82(ActionMenu, { label: `Actions for task ${task.task_id}`, actions: [resolve(task, false), resolve(task, true)] })
+    cell: (task) => /* @__PURE__ */ jsx84(ActionMenu, { label: `Actions for task ${task.task_id}`, actions: [resolve(task, false), resolve(task, true)] })
   }
 ];
 function Unfinished() {
@@ -7898,40 +8047,40 @@ function Unfinished() {
   const { data } = useResource(path, { everyMs: 5e3 });
   const rows = data?.operations.filter((task) => task.note) ?? [];
   if (rows.length === 0) return null;
-  return /* @__PURE__ */ jsx82(Card, { title: "Unfinished operations", flush: true, children: /* @__PURE__ */ jsx82(Table, { label: "Unfinished operations", rows, columns: COLUMNS17, rowKey: (task) => task.id, sortBy: "Task" }) });
+  return /* @__PURE__ */ jsx84(Card, { title: "Unfinished operations", flush: true, children: /* @__PURE__ */ jsx84(Table, { label: "Unfinished operations", rows, columns: COLUMNS18, rowKey: (task) => task.id, sortBy: "Task" }) });
 }
 
 // src/screens/tasks/list.tsx
-import { Fragment as Fragment61, jsx as jsx83, jsxs as jsxs74 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment63, jsx as jsx85, jsxs as jsxs76 } from "./lib-preact-3d10af82.js";
 var LIMIT3 = 1e3;
 var STATES2 = ["", "running", "failed", "done"].map((value) => ({ value, label: capitalize(value || "all") }));
 function TaskList() {
   const resource = useTasks(LIMIT3);
   const state = query("state");
   const words2 = query("q").toLowerCase().split(/\s+/);
-  return /* @__PURE__ */ jsxs74(Fragment61, { children: [
-    /* @__PURE__ */ jsx83(PageHeader, { title: "Tasks", description: "Running and recent work on all nodes." }),
-    /* @__PURE__ */ jsx83(Unfinished, {}),
-    /* @__PURE__ */ jsxs74("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsx83(SearchBox, { label: "Filter tasks", value: query("q"), onChange: (text) => setQuery("q", text) }),
-      /* @__PURE__ */ jsx83(Segmented, { label: "State", options: STATES2, value: state, onChange: (value) => setQuery("state", value) })
+  return /* @__PURE__ */ jsxs76(Fragment63, { children: [
+    /* @__PURE__ */ jsx85(PageHeader, { title: "Tasks", description: "Running and recent work on all nodes." }),
+    /* @__PURE__ */ jsx85(Unfinished, {}),
+    /* @__PURE__ */ jsxs76("div", { class: "row wrap", children: [
+      /* @__PURE__ */ jsx85(SearchBox, { label: "Filter tasks", value: query("q"), onChange: (text) => setQuery("q", text) }),
+      /* @__PURE__ */ jsx85(Segmented, { label: "State", options: STATES2, value: state, onChange: (value) => setQuery("state", value) })
     ] }),
-    /* @__PURE__ */ jsx83(Card, { flush: true, children: /* @__PURE__ */ jsx83(Loaded, { from: resource, children: ({ tasks }) => {
+    /* @__PURE__ */ jsx85(Card, { flush: true, children: /* @__PURE__ */ jsx85(Loaded, { from: resource, children: ({ tasks }) => {
       const shown2 = tasks.filter((task) => {
         const text = [taskTitle(task), task.task_id, task.kind, task.node, task.user, task.error].join(" ").toLowerCase();
         return (!state || task.state === state) && words2.every((word) => text.includes(word));
       });
-      if (shown2.length > 0) return /* @__PURE__ */ jsx83(TaskTable, { tasks: shown2 });
+      if (shown2.length > 0) return /* @__PURE__ */ jsx85(TaskTable, { tasks: shown2 });
       if (tasks.length > 0)
-        return /* @__PURE__ */ jsx83(Empty, { icon: SearchX2, title: "No task matches", children: "Change the filter or the state." });
-      return /* @__PURE__ */ jsx83(Empty, { icon: ListChecks2, title: "No tasks yet", children: "Starts, migrations and other work that takes time appear here with their logs." });
+        return /* @__PURE__ */ jsx85(Empty, { icon: SearchX2, title: "No task matches", children: "Change the filter or the state." });
+      return /* @__PURE__ */ jsx85(Empty, { icon: ListChecks2, title: "No tasks yet", children: "Starts, migrations and other work that takes time appear here with their logs." });
     } }) })
   ] });
 }
 
 // src/screens/tasks/task.tsx
 import { CircleX } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment62, jsx as jsx84, jsxs as jsxs75 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment64, jsx as jsx86, jsxs as jsxs77 } from "./lib-preact-3d10af82.js";
 var cancel = (task) => action({
   label: "Cancel task",
   title: `Cancel task ${task.task_id}`,
@@ -7945,8 +8094,8 @@ var cancel = (task) => action({
   run: () => api.post(url`/tasks/${task.task_id}/cancel`).then(() => void 0)
 });
 function Subject({ task: { kind, subject } }) {
-  if (kind.startsWith("vm.") && kind !== "vm.delete") return /* @__PURE__ */ jsx84("a", { href: url`/vms/${subject}`, children: subject });
-  return /^(node|ha)\./.test(kind) ? /* @__PURE__ */ jsx84("a", { href: url`/nodes/${subject}`, children: subject }) : /* @__PURE__ */ jsx84(Fragment62, { children: subject });
+  if (kind.startsWith("vm.") && kind !== "vm.delete") return /* @__PURE__ */ jsx86("a", { href: url`/vms/${subject}`, children: subject });
+  return /^(node|ha)\./.test(kind) ? /* @__PURE__ */ jsx86("a", { href: url`/nodes/${subject}`, children: subject }) : /* @__PURE__ */ jsx86(Fragment64, { children: subject });
 }
 function indented(json) {
   try {
@@ -7958,38 +8107,38 @@ function indented(json) {
 function TaskPage({ id }) {
   const resource = useResource(url`/tasks/${id}`);
   const known = resource.data;
-  return /* @__PURE__ */ jsxs75(Fragment62, { children: [
-    /* @__PURE__ */ jsx84(
+  return /* @__PURE__ */ jsxs77(Fragment64, { children: [
+    /* @__PURE__ */ jsx86(
       PageHeader,
       {
         title: known ? taskTitle(known) : `Task ${id}`,
         back: { label: "Tasks", href: "/tasks" },
-        badges: known && /* @__PURE__ */ jsx84(Status, { state: known.state }),
-        children: known && /* @__PURE__ */ jsx84(ActionBar, { actions: [cancel(known)] })
+        badges: known && /* @__PURE__ */ jsx86(Status, { state: known.state }),
+        children: known && /* @__PURE__ */ jsx86(ActionBar, { actions: [cancel(known)] })
       }
     ),
-    /* @__PURE__ */ jsx84(Loaded, { from: resource, children: (task) => /* @__PURE__ */ jsxs75("div", { class: "split", children: [
-      /* @__PURE__ */ jsx84(Card, { title: "Log", children: /* @__PURE__ */ jsx84(TaskLog, { id }) }),
-      /* @__PURE__ */ jsxs75("div", { class: "stack", children: [
-        /* @__PURE__ */ jsxs75(Card, { title: "Details", children: [
-          /* @__PURE__ */ jsx84(
+    /* @__PURE__ */ jsx86(Loaded, { from: resource, children: (task) => /* @__PURE__ */ jsxs77("div", { class: "split", children: [
+      /* @__PURE__ */ jsx86(Card, { title: "Log", children: /* @__PURE__ */ jsx86(TaskLog, { id }) }),
+      /* @__PURE__ */ jsxs77("div", { class: "stack", children: [
+        /* @__PURE__ */ jsxs77(Card, { title: "Details", children: [
+          /* @__PURE__ */ jsx86(
             Facts,
             {
               items: [
-                ["ID", /* @__PURE__ */ jsx84("code", { children: task.task_id })],
-                ["Kind", /* @__PURE__ */ jsx84("code", { children: task.kind })],
-                ["Subject", /* @__PURE__ */ jsx84(Subject, { task })],
+                ["ID", /* @__PURE__ */ jsx86("code", { children: task.task_id })],
+                ["Kind", /* @__PURE__ */ jsx86("code", { children: task.kind })],
+                ["Subject", /* @__PURE__ */ jsx86(Subject, { task })],
                 ["Node", task.node],
                 ["User", task.user],
                 ["Started", dateTime(task.started_unix_ms)],
-                ["Duration", /* @__PURE__ */ jsx84(TaskDuration, { task })],
-                ["Reason code", task.reason && /* @__PURE__ */ jsx84("code", { children: task.reason })]
+                ["Duration", /* @__PURE__ */ jsx86(TaskDuration, { task })],
+                ["Reason code", task.reason && /* @__PURE__ */ jsx86("code", { children: task.reason })]
               ]
             }
           ),
-          /* @__PURE__ */ jsx84(Command, { text: clusterctl("task", "log", id) })
+          /* @__PURE__ */ jsx86(Command, { text: clusterctl("task", "log", id) })
         ] }),
-        task.result && /* @__PURE__ */ jsx84(Card, { title: "Result", children: /* @__PURE__ */ jsx84(CodeBlock, { text: indented(task.result) }) })
+        task.result && /* @__PURE__ */ jsx86(Card, { title: "Result", children: /* @__PURE__ */ jsx86(CodeBlock, { text: indented(task.result) }) })
       ] })
     ] }) })
   ] });
@@ -8001,7 +8150,7 @@ import { Monitor as Monitor5, Plus as Plus18 } from "./lib-lucide-a0a83696.js";
 // src/screens/vms/console.tsx
 import { ClipboardPaste, ExternalLink, Scaling } from "./lib-lucide-a0a83696.js";
 import { useEffect as useEffect17, useRef as useRef10, useState as useState20 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment63, jsx as jsx85, jsxs as jsxs76 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment65, jsx as jsx87, jsxs as jsxs78 } from "./lib-preact-3d10af82.js";
 async function pasteInto(terminal) {
   try {
     terminal?.paste(await navigator.clipboard.readText());
@@ -8028,12 +8177,12 @@ function Console({ vm, start, end: end2 }) {
   const runs = ["started", "migrating", "stopping"].includes(vm.phase);
   useEffect17(() => runs ? terminal?.attach(vm.name, setLine) : void 0, [terminal, runs, vm.node]);
   const stty = `stty cols ${size.cols} rows ${size.rows}`;
-  return /* @__PURE__ */ jsxs76("div", { ref: frame, class: "stack tight vm-console", children: [
-    /* @__PURE__ */ jsxs76("div", { class: "row wrap", children: [
+  return /* @__PURE__ */ jsxs78("div", { ref: frame, class: "stack tight vm-console", children: [
+    /* @__PURE__ */ jsxs78("div", { class: "row wrap", children: [
       start,
-      /* @__PURE__ */ jsx85("span", { class: "grow nowrap vm-line", role: "status", children: line.connected ? /* @__PURE__ */ jsx85(Status, { state: "ok", label: `Connected to ${vm.node}` }) : /* @__PURE__ */ jsx85(Status, { state: runs ? "starting" : "stopped", label: runs ? "Connecting" : "Not running" }) }),
-      /* @__PURE__ */ jsx85(Button, { icon: ClipboardPaste, disabled: !line.connected, onClick: () => void pasteInto(terminal), children: "Paste" }),
-      /* @__PURE__ */ jsx85(
+      /* @__PURE__ */ jsx87("span", { class: "grow nowrap vm-line", role: "status", children: line.connected ? /* @__PURE__ */ jsx87(Status, { state: "ok", label: `Connected to ${vm.node}` }) : /* @__PURE__ */ jsx87(Status, { state: runs ? "starting" : "stopped", label: runs ? "Connecting" : "Not running" }) }),
+      /* @__PURE__ */ jsx87(Button, { icon: ClipboardPaste, disabled: !line.connected, onClick: () => void pasteInto(terminal), children: "Paste" }),
+      /* @__PURE__ */ jsx87(
         Button,
         {
           class: "wide-only",
@@ -8046,22 +8195,22 @@ function Console({ vm, start, end: end2 }) {
       ),
       end2
     ] }),
-    line.problem && /* @__PURE__ */ jsx85(Notice, { tone: "warn", children: line.problem }),
-    /* @__PURE__ */ jsxs76("div", { class: "vm-screen", children: [
-      /* @__PURE__ */ jsx85("div", { ref: host }),
-      !runs && /* @__PURE__ */ jsx85("p", { children: "The console connects when the VM runs." })
+    line.problem && /* @__PURE__ */ jsx87(Notice, { tone: "warn", children: line.problem }),
+    /* @__PURE__ */ jsxs78("div", { class: "vm-screen", children: [
+      /* @__PURE__ */ jsx87("div", { ref: host }),
+      !runs && /* @__PURE__ */ jsx87("p", { children: "The console connects when the VM runs." })
     ] }),
-    /* @__PURE__ */ jsxs76("p", { class: "hint wide-only", children: [
+    /* @__PURE__ */ jsxs78("p", { class: "hint wide-only", children: [
       "If the screen is empty, press ",
-      /* @__PURE__ */ jsx85("kbd", { children: "Enter" }),
+      /* @__PURE__ */ jsx87("kbd", { children: "Enter" }),
       ". ",
-      /* @__PURE__ */ jsx85("kbd", { children: "Ctrl-Shift-C" }),
+      /* @__PURE__ */ jsx87("kbd", { children: "Ctrl-Shift-C" }),
       " copies, ",
-      /* @__PURE__ */ jsx85("kbd", { children: "Ctrl-Shift-V" }),
+      /* @__PURE__ */ jsx87("kbd", { children: "Ctrl-Shift-V" }),
       " pastes, and ",
-      /* @__PURE__ */ jsx85("kbd", { children: "Ctrl-]" }),
+      /* @__PURE__ */ jsx87("kbd", { children: "Ctrl-]" }),
       " leaves the console. In a shell: ",
-      /* @__PURE__ */ jsx85("code", { children: clusterctl("vm", "console", vm.name) })
+      /* @__PURE__ */ jsx87("code", { children: clusterctl("vm", "console", vm.name) })
     ] })
   ] });
 }
@@ -8084,10 +8233,10 @@ function ConsoleLog({ vm }) {
     );
     return () => stop.abort();
   }, [vm]);
-  return /* @__PURE__ */ jsxs76(Card, { title: "Console log", description: "The latest output of the VM on its current node.", children: [
-    /* @__PURE__ */ jsx85(ErrorNotice, { error }),
-    text === void 0 ? !error && /* @__PURE__ */ jsx85(Loading, {}) : /* @__PURE__ */ jsx85(Log, { label: "Console log", text: text || "There is no output yet." }),
-    /* @__PURE__ */ jsx85(Command, { text: clusterctl("vm", "log", vm.name, "--tail", LOG_BYTES) })
+  return /* @__PURE__ */ jsxs78(Card, { title: "Console log", description: "The latest output of the VM on its current node.", children: [
+    /* @__PURE__ */ jsx87(ErrorNotice, { error }),
+    text === void 0 ? !error && /* @__PURE__ */ jsx87(Loading, {}) : /* @__PURE__ */ jsx87(Log, { label: "Console log", text: text || "There is no output yet." }),
+    /* @__PURE__ */ jsx87(Command, { text: clusterctl("vm", "log", vm.name, "--tail", LOG_BYTES) })
   ] });
 }
 var VIEWS = [
@@ -8095,28 +8244,28 @@ var VIEWS = [
   { value: "log", label: "Log" }
 ];
 function ConsoleTab({ vm }) {
-  if (!can("Vms.Console", vm)) return /* @__PURE__ */ jsx85(ConsoleLog, { vm });
+  if (!can("Vms.Console", vm)) return /* @__PURE__ */ jsx87(ConsoleLog, { vm });
   const view = query("view");
-  const views = /* @__PURE__ */ jsx85(Segmented, { label: "View", options: VIEWS, value: view, onChange: (to) => setQuery("view", to) });
+  const views = /* @__PURE__ */ jsx87(Segmented, { label: "View", options: VIEWS, value: view, onChange: (to) => setQuery("view", to) });
   if (view === "log") {
-    return /* @__PURE__ */ jsxs76(Fragment63, { children: [
+    return /* @__PURE__ */ jsxs78(Fragment65, { children: [
       views,
-      /* @__PURE__ */ jsx85(ConsoleLog, { vm })
+      /* @__PURE__ */ jsx87(ConsoleLog, { vm })
     ] });
   }
   const popOut = () => open(url`/vms/${vm.name}/console/window`, `console-${vm.name}`, "popup,width=960,height=640");
-  return /* @__PURE__ */ jsx85(
+  return /* @__PURE__ */ jsx87(
     Console,
     {
       vm,
       start: views,
-      end: /* @__PURE__ */ jsx85(Button, { class: "wide-only", icon: ExternalLink, onClick: popOut, children: "Pop out" })
+      end: /* @__PURE__ */ jsx87(Button, { class: "wide-only", icon: ExternalLink, onClick: popOut, children: "Pop out" })
     }
   );
 }
 function ConsoleWindow({ name }) {
   useTitle(`Console of ${name}`);
-  return /* @__PURE__ */ jsx85("div", { class: "vm-window", children: /* @__PURE__ */ jsx85(Loaded, { from: useVm(name), children: (vm) => can("Vms.Console", vm) ? /* @__PURE__ */ jsx85(Console, { vm, start: /* @__PURE__ */ jsx85("h1", { children: vm.name }) }) : /* @__PURE__ */ jsx85(Empty, { title: "Your role does not allow this console" }) }) });
+  return /* @__PURE__ */ jsx87("div", { class: "vm-window", children: /* @__PURE__ */ jsx87(Loaded, { from: useVm(name), children: (vm) => can("Vms.Console", vm) ? /* @__PURE__ */ jsx87(Console, { vm, start: /* @__PURE__ */ jsx87("h1", { children: vm.name }) }) : /* @__PURE__ */ jsx87(Empty, { title: "Your role does not allow this console" }) }) });
 }
 
 // src/screens/vms/create/page.tsx
@@ -8124,7 +8273,7 @@ import { Cloud, Disc3 as Disc32, FileCode, Import, LayoutTemplate as LayoutTempl
 
 // src/screens/vms/migrate.tsx
 import { ArrowRightLeft as ArrowRightLeft3 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment64, jsx as jsx86, jsxs as jsxs77 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment66, jsx as jsx88, jsxs as jsxs79 } from "./lib-preact-3d10af82.js";
 var INITIAL = {
   target: "",
   withDisks: false,
@@ -8149,7 +8298,7 @@ function NodeField({ except, ...field }) {
     const note = state === "online" ? free : state;
     return { value: name, label: note ? `${name} (${note})` : name, disabled: state !== "online" };
   });
-  return /* @__PURE__ */ jsx86(SelectField, { ...field, options: [{ value: "", label: "Let the cluster choose" }, ...options3] });
+  return /* @__PURE__ */ jsx88(SelectField, { ...field, options: [{ value: "", label: "Let the cluster choose" }, ...options3] });
 }
 var GIGABIT_MIB_S = 112;
 function Checked({ check: check2 }) {
@@ -8161,8 +8310,8 @@ function Checked({ check: check2 }) {
     !check2.offline && `${bytes(check2.used_bytes)} of memory`,
     (check2.offline || check2.disk_bytes > 0) && `${bytes(check2.disk_bytes)} of disks`
   ];
-  return /* @__PURE__ */ jsxs77(Notice, { tone: "ok", title: `It can move from ${check2.source} to ${check2.target}`, children: [
-    /* @__PURE__ */ jsxs77("p", { children: [
+  return /* @__PURE__ */ jsxs79(Notice, { tone: "ok", title: `It can move from ${check2.source} to ${check2.target}`, children: [
+    /* @__PURE__ */ jsxs79("p", { children: [
       data.filter(Boolean).join(" and "),
       " to send: about ",
       time,
@@ -8171,7 +8320,7 @@ function Checked({ check: check2 }) {
       ".",
       check2.copy_bytes > 0 && ` This includes copying ${bytes(check2.copy_bytes)} of replicated disks first, at ${bytes(copyRate)}/s.`
     ] }),
-    /* @__PURE__ */ jsx86("ul", { class: "vm-bullets", children: check2.checks.map((line) => /* @__PURE__ */ jsx86("li", { children: capitalize(line) }, line)) })
+    /* @__PURE__ */ jsx88("ul", { class: "vm-bullets", children: check2.checks.map((line) => /* @__PURE__ */ jsx88("li", { children: capitalize(line) }, line)) })
   ] });
 }
 function Fields3({ vm, form }) {
@@ -8182,19 +8331,19 @@ function Fields3({ vm, form }) {
     (signal11) => api.post(url`/vms/${vm.name}/check-migration`, request, { signal: signal11 })
   );
   useReport(!!answer, (checked) => form.set({ checked }));
-  return /* @__PURE__ */ jsxs77(Fragment64, { children: [
-    /* @__PURE__ */ jsx86(NodeField, { label: "Target node", except: vm.node, ...form.bind("target") }),
-    answer && /* @__PURE__ */ jsx86(Checked, { check: answer }),
-    !!error && /* @__PURE__ */ jsx86(Notice, { tone: "danger", title: "It cannot move", children: messageOf(error) }),
-    !answer && !error && /* @__PURE__ */ jsx86(Notice, { tone: "neutral", children: "Checking whether it can move\u2026" }),
-    /* @__PURE__ */ jsxs77(More, { children: [
-      /* @__PURE__ */ jsxs77(Columns, { children: [
-        live && /* @__PURE__ */ jsx86(NumberField, { label: "Downtime in ms", min: 1, placeholder: "Cluster's setting", ...form.bind("downtime") }),
-        /* @__PURE__ */ jsx86(NumberField, { label: "Bandwidth in MiB/s", min: 1, placeholder: "Cluster's setting", ...form.bind("bandwidth") })
+  return /* @__PURE__ */ jsxs79(Fragment66, { children: [
+    /* @__PURE__ */ jsx88(NodeField, { label: "Target node", except: vm.node, ...form.bind("target") }),
+    answer && /* @__PURE__ */ jsx88(Checked, { check: answer }),
+    !!error && /* @__PURE__ */ jsx88(Notice, { tone: "danger", title: "It cannot move", children: messageOf(error) }),
+    !answer && !error && /* @__PURE__ */ jsx88(Notice, { tone: "neutral", children: "Checking whether it can move\u2026" }),
+    /* @__PURE__ */ jsxs79(More, { children: [
+      /* @__PURE__ */ jsxs79(Columns, { children: [
+        live && /* @__PURE__ */ jsx88(NumberField, { label: "Downtime in ms", min: 1, placeholder: "Cluster's setting", ...form.bind("downtime") }),
+        /* @__PURE__ */ jsx88(NumberField, { label: "Bandwidth in MiB/s", min: 1, placeholder: "Cluster's setting", ...form.bind("bandwidth") })
       ] }),
-      !request.target && /* @__PURE__ */ jsx86(CheckField, { label: "Copy disks that are in local pools", ...form.bind("withDisks") }),
-      live && /* @__PURE__ */ jsx86(CheckField, { label: "Compress when the network is slow", ...form.bind("compress") }),
-      live && /* @__PURE__ */ jsx86(
+      !request.target && /* @__PURE__ */ jsx88(CheckField, { label: "Copy disks that are in local pools", ...form.bind("withDisks") }),
+      live && /* @__PURE__ */ jsx88(CheckField, { label: "Compress when the network is slow", ...form.bind("compress") }),
+      live && /* @__PURE__ */ jsx88(
         CheckField,
         {
           label: "Switch to post-copy if the guest writes too fast",
@@ -8208,15 +8357,15 @@ function Fields3({ vm, form }) {
 function Figures({ id }) {
   const task = useResource(url`/tasks/${id}`).data;
   if (task?.state === "running") {
-    return /* @__PURE__ */ jsxs77("div", { class: "row spread", children: [
-      /* @__PURE__ */ jsx86("span", { class: "hint", children: "The migration continues if you close this dialog." }),
-      /* @__PURE__ */ jsx86(ActionButton, { small: true, action: cancel(task) })
+    return /* @__PURE__ */ jsxs79("div", { class: "row spread", children: [
+      /* @__PURE__ */ jsx88("span", { class: "hint", children: "The migration continues if you close this dialog." }),
+      /* @__PURE__ */ jsx88(ActionButton, { small: true, action: cancel(task) })
     ] });
   }
   if (task?.state !== "done" || !task.result) return null;
   const result = JSON.parse(task.result);
-  if (result.offline) return /* @__PURE__ */ jsx86(Facts, { items: [["Sent", bytes(result.bytes)]] });
-  return /* @__PURE__ */ jsx86(
+  if (result.offline) return /* @__PURE__ */ jsx88(Facts, { items: [["Sent", bytes(result.bytes)]] });
+  return /* @__PURE__ */ jsx88(
     Facts,
     {
       items: [
@@ -8237,7 +8386,7 @@ var migrate = (vm) => action({
   when: canMigrate(vm),
   description: `Moves the VM away from ${vm.node} ${vm.phase === "started" ? "while it keeps running" : "without starting it"}.`,
   initial: INITIAL,
-  form: (form) => /* @__PURE__ */ jsx86(Fields3, { vm, form }),
+  form: (form) => /* @__PURE__ */ jsx88(Fields3, { vm, form }),
   valid: ({ checked }) => checked,
   command: (values) => clusterctl(
     ["vm", "migrate", vm.name, values.target || void 0],
@@ -8249,7 +8398,7 @@ var migrate = (vm) => action({
   ),
   run: (values) => api.post(url`/vms/${vm.name}/migrate`, requestOf2(values)),
   follow: true,
-  result: ({ task_id }) => /* @__PURE__ */ jsx86(Figures, { id: task_id })
+  result: ({ task_id }) => /* @__PURE__ */ jsx88(Figures, { id: task_id })
 });
 
 // src/screens/vms/create/form.tsx
@@ -8262,7 +8411,7 @@ import {
   LayoutTemplate,
   OctagonX,
   Pause,
-  Pencil as Pencil11,
+  Pencil as Pencil12,
   Play as Play3,
   Power as Power2,
   RefreshCw as RefreshCw3,
@@ -8270,7 +8419,7 @@ import {
   RotateCw as RotateCw2,
   Trash2 as Trash217
 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment65, jsx as jsx87, jsxs as jsxs78 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment67, jsx as jsx89, jsxs as jsxs80 } from "./lib-preact-3d10af82.js";
 var isRunning = (vm) => vm.phase === "started";
 var isStopped = (vm) => vm.phase === "stopped";
 var APPLIES = {
@@ -8290,9 +8439,9 @@ var remove3 = (vm, withDisks) => api.delete(withQuery(url`/vms/${vm}`, { with_di
 var POWER_CUT = "This is like pulling the plug: whatever the guest has not saved is lost.";
 var GRACEFUL = { timeout_s: 60, force: false };
 function GracefulFields({ form }) {
-  return /* @__PURE__ */ jsxs78(Fragment65, { children: [
-    /* @__PURE__ */ jsx87(NumberField, { label: "Time limit in seconds", required: true, min: 1, ...form.bind("timeout_s") }),
-    /* @__PURE__ */ jsx87(
+  return /* @__PURE__ */ jsxs80(Fragment67, { children: [
+    /* @__PURE__ */ jsx89(NumberField, { label: "Time limit in seconds", required: true, min: 1, ...form.bind("timeout_s") }),
+    /* @__PURE__ */ jsx89(
       CheckField,
       {
         label: "Force off when the time is up",
@@ -8308,7 +8457,7 @@ var gracefulFlags = ({ timeout_s, force }) => [
 ];
 var mustDeleteDisks = () => session.value?.quota?.disk_bytes !== void 0;
 function DisksField({ form }) {
-  return /* @__PURE__ */ jsx87(
+  return /* @__PURE__ */ jsx89(
     CheckField,
     {
       label: "Also delete the disks and snapshots",
@@ -8334,7 +8483,7 @@ function simple(vm, verb, label) {
 var graceful = (vm, verb, label) => ({
   ...simple(vm, verb, label),
   initial: GRACEFUL,
-  form: (form) => /* @__PURE__ */ jsx87(GracefulFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx89(GracefulFields, { form }),
   command: (values) => clusterctl("vm", verb, vm.name, gracefulFlags(values)),
   run: (values) => post(vm.name, verb, values)
 });
@@ -8348,9 +8497,9 @@ var clone = (vm) => action({
   when: mayClone(vm) && (isStopped(vm) || isRunning(vm)),
   description: "The clone gets copies of the writable disks, and new MAC addresses.",
   initial: { name: `${vm.name}-copy`, start: false },
-  form: (form) => /* @__PURE__ */ jsxs78(Fragment65, { children: [
-    /* @__PURE__ */ jsx87(TextField, { label: "Name of the clone", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
-    /* @__PURE__ */ jsx87(CheckField, { label: "Start the clone", ...form.bind("start") })
+  form: (form) => /* @__PURE__ */ jsxs80(Fragment67, { children: [
+    /* @__PURE__ */ jsx89(TextField, { label: "Name of the clone", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
+    /* @__PURE__ */ jsx89(CheckField, { label: "Start the clone", ...form.bind("start") })
   ] }),
   command: ({ name, start }) => clusterctl("vm", "clone", vm.name, name, start && "--start"),
   run: ({ name }) => post(vm.name, "clone", { name, create: true }),
@@ -8364,13 +8513,13 @@ function startInBackground(name, request) {
 var rename = (vm) => action({
   label: "Rename",
   title: `Rename ${vm.name}`,
-  icon: Pencil11,
+  icon: Pencil12,
   needs: "Vms.Rename",
   vm,
   when: isStopped(vm),
   description: "The VM keeps its IDs, MAC addresses, disks and snapshots.",
   initial: { name: vm.name },
-  form: (form) => /* @__PURE__ */ jsx87(TextField, { label: "New name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
+  form: (form) => /* @__PURE__ */ jsx89(TextField, { label: "New name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
   valid: ({ name }) => name !== vm.name,
   command: ({ name }) => clusterctl("vm", "rename", vm.name, name),
   run: (values) => post(vm.name, "rename", values),
@@ -8403,7 +8552,7 @@ var download = (vm) => action({
     Object.assign(document.createElement("a"), link).click();
     return Promise.resolve();
   },
-  result: () => /* @__PURE__ */ jsxs78("p", { children: [
+  result: () => /* @__PURE__ */ jsxs80("p", { children: [
     "Your browser is downloading ",
     vm.name,
     ".ova, and shows the progress in its list of downloads."
@@ -8416,7 +8565,7 @@ var destroy = (vm) => action({
   confirm: `${vm.name} is removed from the cluster. Deleted disks cannot be brought back.`,
   confirmName: vm.name,
   initial: { withDisks: mustDeleteDisks() },
-  form: (form) => /* @__PURE__ */ jsx87(DisksField, { form }),
+  form: (form) => /* @__PURE__ */ jsx89(DisksField, { form }),
   command: ({ withDisks }) => clusterctl("vm", "delete", vm.name, withDisks && "--with-disks"),
   run: async ({ withDisks }) => {
     const task = await remove3(vm.name, withDisks);
@@ -8464,32 +8613,32 @@ var vmActions = (vm) => [
 ];
 
 // src/screens/vms/create/form.tsx
-import { jsx as jsx88, jsxs as jsxs79 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx90, jsxs as jsxs81 } from "./lib-preact-3d10af82.js";
 function Quota({ amounts }) {
   const { quota, used } = session.value ?? {};
   if (!quota) return null;
   const row = (label, key, format) => {
     const [limit, total] = [quota[key], (used?.[key] ?? 0) + (amounts[key] || 0)];
     if (limit === void 0) return null;
-    return /* @__PURE__ */ jsxs79("div", { children: [
-      /* @__PURE__ */ jsxs79("div", { class: "row spread small-text", children: [
+    return /* @__PURE__ */ jsxs81("div", { children: [
+      /* @__PURE__ */ jsxs81("div", { class: "row spread small-text", children: [
         label,
-        /* @__PURE__ */ jsx88("span", { class: "muted number", children: `${format(total)} of ${format(limit)}` })
+        /* @__PURE__ */ jsx90("span", { class: "muted number", children: `${format(total)} of ${format(limit)}` })
       ] }),
-      /* @__PURE__ */ jsx88(Meter, { label, value: total, max: limit, text: "" })
+      /* @__PURE__ */ jsx90(Meter, { label, value: total, max: limit, text: "" })
     ] });
   };
-  return /* @__PURE__ */ jsxs79(Card, { title: "Your quota", description: "With this VM.", children: [
+  return /* @__PURE__ */ jsxs81(Card, { title: "Your quota", description: "With this VM.", children: [
     row("vCPUs in use", "cpus", String),
     row("Memory in use", "memory_bytes", bytes),
     row("Disk space in use", "disk_bytes", bytes)
   ] });
 }
 function Verdict3({ missing, check: check2 }) {
-  if (missing) return /* @__PURE__ */ jsx88(Notice, { tone: "neutral", children: missing });
-  if (check2.error) return /* @__PURE__ */ jsx88(ErrorNotice, { error: check2.error });
-  if (check2.answer === void 0) return /* @__PURE__ */ jsx88(Notice, { tone: "neutral", children: "Checking with the cluster\u2026" });
-  return /* @__PURE__ */ jsx88(Notice, { tone: "ok", children: "The VM can be created." });
+  if (missing) return /* @__PURE__ */ jsx90(Notice, { tone: "neutral", children: missing });
+  if (check2.error) return /* @__PURE__ */ jsx90(ErrorNotice, { error: check2.error });
+  if (check2.answer === void 0) return /* @__PURE__ */ jsx90(Notice, { tone: "neutral", children: "Checking with the cluster\u2026" });
+  return /* @__PURE__ */ jsx90(Notice, { tone: "ok", children: "The VM can be created." });
 }
 function CreateForm(props) {
   const [running, setRunning] = useState21();
@@ -8513,15 +8662,15 @@ function CreateForm(props) {
       const { name, startTask, warnings = [] } = await props.create({ signal: stop.signal, onProgress });
       if (startTask) startInBackground(name, Promise.resolve({ task_id: startTask }));
       else toast({ title: `Created ${name}`, tone: "ok" });
-      for (const text of warnings) toast({ title: `Warning for ${name}`, tone: "warn", body: /* @__PURE__ */ jsx88(Prose, { text }) });
+      for (const text of warnings) toast({ title: `Warning for ${name}`, tone: "warn", body: /* @__PURE__ */ jsx90(Prose, { text }) });
       if (page2.open) navigate(url`/vms/${name}`);
     } catch (error) {
       setFailure({ command: props.command, error });
-      if (!page2.open) toast({ title: "The VM was not created", tone: "danger", body: /* @__PURE__ */ jsx88(ErrorNotice, { error }) });
+      if (!page2.open) toast({ title: "The VM was not created", tone: "danger", body: /* @__PURE__ */ jsx90(ErrorNotice, { error }) });
     }
     setRunning(void 0);
   };
-  return /* @__PURE__ */ jsxs79(
+  return /* @__PURE__ */ jsxs81(
     "form",
     {
       class: "split",
@@ -8530,23 +8679,23 @@ function CreateForm(props) {
         void submit();
       },
       children: [
-        /* @__PURE__ */ jsx88("fieldset", { class: "stack vm-fieldset", disabled: !!running, children: props.children }),
-        /* @__PURE__ */ jsxs79("div", { class: "stack vm-review", children: [
-          /* @__PURE__ */ jsx88(Quota, { amounts: props.amounts ?? {} }),
-          /* @__PURE__ */ jsxs79(Card, { title: "Review", children: [
-            running ? /* @__PURE__ */ jsxs79("div", { class: "field", role: "status", children: [
-              /* @__PURE__ */ jsxs79("span", { class: "hint", children: [
+        /* @__PURE__ */ jsx90("fieldset", { class: "stack vm-fieldset", disabled: !!running, children: props.children }),
+        /* @__PURE__ */ jsxs81("div", { class: "stack vm-review", children: [
+          /* @__PURE__ */ jsx90(Quota, { amounts: props.amounts ?? {} }),
+          /* @__PURE__ */ jsxs81(Card, { title: "Review", children: [
+            running ? /* @__PURE__ */ jsxs81("div", { class: "field", role: "status", children: [
+              /* @__PURE__ */ jsxs81("span", { class: "hint", children: [
                 progress ? `${capitalize(progress.step)} ${progress.file}` : "Creating the VM",
                 !!progress?.done_bytes && `: ${bytes(progress.done_bytes)}`
               ] }),
-              /* @__PURE__ */ jsx88(Progress, { label: "Progress", done: progress?.done_bytes ?? 0, total: progress?.total_bytes ?? 0 })
-            ] }) : failure?.command === props.command ? /* @__PURE__ */ jsx88(ErrorNotice, { error: failure.error }) : /* @__PURE__ */ jsx88(Verdict3, { missing: props.missing, check: props.check }),
-            props.check.answer && /* @__PURE__ */ jsx88(More, { label: "The VM's document", children: /* @__PURE__ */ jsx88(CodeBlock, { text: props.check.answer, copyLabel: "Copy document" }) }),
-            /* @__PURE__ */ jsx88(Command, { text: props.command }),
+              /* @__PURE__ */ jsx90(Progress, { label: "Progress", done: progress?.done_bytes ?? 0, total: progress?.total_bytes ?? 0 })
+            ] }) : failure?.command === props.command ? /* @__PURE__ */ jsx90(ErrorNotice, { error: failure.error }) : /* @__PURE__ */ jsx90(Verdict3, { missing: props.missing, check: props.check }),
+            props.check.answer && /* @__PURE__ */ jsx90(More, { label: "The VM's document", children: /* @__PURE__ */ jsx90(CodeBlock, { text: props.check.answer, copyLabel: "Copy document" }) }),
+            /* @__PURE__ */ jsx90(Command, { text: props.command }),
             props.options,
-            /* @__PURE__ */ jsxs79("div", { class: "row", children: [
-              /* @__PURE__ */ jsx88(Button, { submit: true, variant: "primary", class: "grow", disabled: blocked, busy: !!running, children: props.submit ?? "Create VM" }),
-              running && /* @__PURE__ */ jsx88(Button, { onClick: () => running.abort(), children: "Cancel" })
+            /* @__PURE__ */ jsxs81("div", { class: "row", children: [
+              /* @__PURE__ */ jsx90(Button, { submit: true, variant: "primary", class: "grow", disabled: blocked, busy: !!running, children: props.submit ?? "Create VM" }),
+              running && /* @__PURE__ */ jsx90(Button, { onClick: () => running.abort(), children: "Cancel" })
             ] })
           ] })
         ] })
@@ -8556,10 +8705,10 @@ function CreateForm(props) {
 }
 function NameField2(props) {
   const error = props.value && !isName(props.value.replace(/-$/, "")) ? `Use only: ${NAME_HINT.toLowerCase()}` : "";
-  return /* @__PURE__ */ jsx88(TextField, { label: "Name", pattern: NAME_PATTERN, hint: NAME_HINT, error, ...props });
+  return /* @__PURE__ */ jsx90(TextField, { label: "Name", pattern: NAME_PATTERN, hint: NAME_HINT, error, ...props });
 }
 function FileField(props) {
-  return /* @__PURE__ */ jsx88(Field, { label: props.label, hint: props.hint, children: (control) => /* @__PURE__ */ jsx88(
+  return /* @__PURE__ */ jsx90(Field, { label: props.label, hint: props.hint, children: (control) => /* @__PURE__ */ jsx90(
     "input",
     {
       ...control,
@@ -8572,7 +8721,7 @@ function FileField(props) {
 }
 
 // src/screens/vms/create/document.tsx
-import { jsx as jsx89, jsxs as jsxs80 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx91, jsxs as jsxs82 } from "./lib-preact-3d10af82.js";
 var EXAMPLE = `name = "example"
 cpus = 2
 memory = "2GiB"
@@ -8592,20 +8741,20 @@ function FromDocument() {
     !missing && JSON.stringify([document2, node]),
     (signal11) => api.post("/vms", { document: document2, node, dry_run: true }, { signal: signal11 })
   );
-  return /* @__PURE__ */ jsx89(
+  return /* @__PURE__ */ jsx91(
     CreateForm,
     {
       missing,
       check: { answer: answer && "", error },
       amounts: answer?.vm,
       command: withInput(clusterctl("vm", "create", "-", option("--node", node), start && "--start"), document2),
-      options: /* @__PURE__ */ jsx89(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx91(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create: async ({ signal: signal11 }) => {
         const created = await api.post("/vms", form.values, { signal: signal11 });
         return { name: created.vm?.name ?? "", startTask: created.task_id, warnings: created.warnings };
       },
-      children: /* @__PURE__ */ jsxs80(Card, { title: "Document", description: "\u201Cclusterctl config explain vm\u201D lists all keys.", children: [
-        /* @__PURE__ */ jsx89(
+      children: /* @__PURE__ */ jsxs82(Card, { title: "Document", description: "\u201Cclusterctl config explain vm\u201D lists all keys.", children: [
+        /* @__PURE__ */ jsx91(
           TomlEditor,
           {
             label: "VM document",
@@ -8613,15 +8762,15 @@ function FromDocument() {
             ...form.bind("document")
           }
         ),
-        /* @__PURE__ */ jsxs80(Columns, { children: [
-          /* @__PURE__ */ jsx89(
+        /* @__PURE__ */ jsxs82(Columns, { children: [
+          /* @__PURE__ */ jsx91(
             FileField,
             {
               label: "Open a file",
               onChange: ([file]) => void file?.text().then(form.bind("document").onChange)
             }
           ),
-          /* @__PURE__ */ jsx89(NodeField, { label: "Node", ...form.bind("node") })
+          /* @__PURE__ */ jsx91(NodeField, { label: "Node", ...form.bind("node") })
         ] })
       ] })
     }
@@ -8665,20 +8814,20 @@ async function hashPassword(password) {
 }
 
 // src/screens/vms/hardware/edit.tsx
-import { Pencil as Pencil12 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment66, jsx as jsx90, jsxs as jsxs81 } from "./lib-preact-3d10af82.js";
+import { Pencil as Pencil13 } from "./lib-lucide-a0a83696.js";
+import { Fragment as Fragment68, jsx as jsx92, jsxs as jsxs83 } from "./lib-preact-3d10af82.js";
 function Preview2(props) {
   const { answer, error } = useDryRun(props.change, props.check);
   useReport(isRefusal(error), props.onRefused);
   const { effects = [], pending = "" } = answer ?? {};
   if (error instanceof ApiError && error.status === 412)
-    return /* @__PURE__ */ jsx90(Notice, { tone: "danger", children: "The VM has been changed meanwhile. Close this dialog and open it again." });
+    return /* @__PURE__ */ jsx92(Notice, { tone: "danger", children: "The VM has been changed meanwhile. Close this dialog and open it again." });
   if (error instanceof ApiError && error.refusals.length > 0)
-    return /* @__PURE__ */ jsx90(Notice, { tone: "danger", children: /* @__PURE__ */ jsx90(Lines, { lines: error.refusals.map(({ reason }) => reason) }) });
-  if (effects.length === 0 && !pending) return /* @__PURE__ */ jsx90(ErrorNotice, { error });
-  return /* @__PURE__ */ jsx90(Notice, { children: /* @__PURE__ */ jsx90(Lines, { lines: [...effects, pending] }) });
+    return /* @__PURE__ */ jsx92(Notice, { tone: "danger", children: /* @__PURE__ */ jsx92(Lines, { lines: error.refusals.map(({ reason }) => reason) }) });
+  if (effects.length === 0 && !pending) return /* @__PURE__ */ jsx92(ErrorNotice, { error });
+  return /* @__PURE__ */ jsx92(Notice, { children: /* @__PURE__ */ jsx92(Lines, { lines: [...effects, pending] }) });
 }
-function edit({ vm, spec, revision }, editing) {
+function edit2({ vm, spec, revision }, editing) {
   const write = (edits, dry_run, signal11) => api.patch(withQuery(nextDocumentUrl(vm.name), { dry_run }), mergePatch(spec, edits), {
     revision,
     signal: signal11
@@ -8686,15 +8835,15 @@ function edit({ vm, spec, revision }, editing) {
   const ready = (values) => (editing.valid?.(values) ?? true) && (changesOf(spec, editing.edits(values)).length > 0 || !!editing.secret?.(values));
   return action({
     submit: "Save",
-    icon: Pencil12,
+    icon: Pencil13,
     ...editing,
     needs: "Config.Commit",
     vm,
     form: (form) => {
       const edits = editing.edits(form.values);
-      return /* @__PURE__ */ jsxs81(Fragment66, { children: [
+      return /* @__PURE__ */ jsxs83(Fragment68, { children: [
         editing.form?.(form),
-        /* @__PURE__ */ jsx90(
+        /* @__PURE__ */ jsx92(
           Preview2,
           {
             change: ready(form.values) && JSON.stringify(edits),
@@ -8718,7 +8867,7 @@ function edit({ vm, spec, revision }, editing) {
 }
 
 // src/screens/vms/hardware/cloud-init.tsx
-import { Fragment as Fragment67, jsx as jsx91, jsxs as jsxs82 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment69, jsx as jsx93, jsxs as jsxs84 } from "./lib-preact-3d10af82.js";
 function guestValues(present = {}) {
   const addresses = present.addresses ?? [];
   return {
@@ -8759,10 +8908,10 @@ function GuestFields({ value: guest, onChange, hasPassword }) {
     value: guest[key],
     onChange: (value) => onChange({ ...guest, [key]: value })
   });
-  return /* @__PURE__ */ jsxs82(Fragment67, { children: [
-    /* @__PURE__ */ jsxs82(Columns, { children: [
-      /* @__PURE__ */ jsx91(TextField, { label: "Guest user", placeholder: "The image's default", ...bind("user") }),
-      /* @__PURE__ */ jsx91(
+  return /* @__PURE__ */ jsxs84(Fragment69, { children: [
+    /* @__PURE__ */ jsxs84(Columns, { children: [
+      /* @__PURE__ */ jsx93(TextField, { label: "Guest user", placeholder: "The image's default", ...bind("user") }),
+      /* @__PURE__ */ jsx93(
         TextField,
         {
           label: "Guest password",
@@ -8774,7 +8923,7 @@ function GuestFields({ value: guest, onChange, hasPassword }) {
         }
       )
     ] }),
-    /* @__PURE__ */ jsx91(
+    /* @__PURE__ */ jsx93(
       TextField,
       {
         label: "SSH public keys",
@@ -8785,17 +8934,17 @@ function GuestFields({ value: guest, onChange, hasPassword }) {
         ...bind("keys")
       }
     ),
-    /* @__PURE__ */ jsxs82(Columns, { children: [
-      /* @__PURE__ */ jsx91(TextField, { label: "IP addresses", placeholder: "dhcp", hint: "Such as 192.0.2.10/24.", ...bind("addresses") }),
-      /* @__PURE__ */ jsx91(TextField, { label: "Gateway", error: gatewayProblem(guest), ...bind("gateways") })
+    /* @__PURE__ */ jsxs84(Columns, { children: [
+      /* @__PURE__ */ jsx93(TextField, { label: "IP addresses", placeholder: "dhcp", hint: "Such as 192.0.2.10/24.", ...bind("addresses") }),
+      /* @__PURE__ */ jsx93(TextField, { label: "Gateway", error: gatewayProblem(guest), ...bind("gateways") })
     ] }),
-    /* @__PURE__ */ jsxs82(More, { label: "Host name, DNS and user data", children: [
-      /* @__PURE__ */ jsxs82(Columns, { children: [
-        /* @__PURE__ */ jsx91(TextField, { label: "Host name", placeholder: "The VM's name", ...bind("hostname") }),
-        /* @__PURE__ */ jsx91(TextField, { label: "DNS servers", ...bind("dns") }),
-        /* @__PURE__ */ jsx91(TextField, { label: "Search domains", ...bind("search") })
+    /* @__PURE__ */ jsxs84(More, { label: "Host name, DNS and user data", children: [
+      /* @__PURE__ */ jsxs84(Columns, { children: [
+        /* @__PURE__ */ jsx93(TextField, { label: "Host name", placeholder: "The VM's name", ...bind("hostname") }),
+        /* @__PURE__ */ jsx93(TextField, { label: "DNS servers", ...bind("dns") }),
+        /* @__PURE__ */ jsx93(TextField, { label: "Search domains", ...bind("search") })
       ] }),
-      /* @__PURE__ */ jsx91(TextField, { label: "User data", rows: 6, mono: true, hint: "A #cloud-config document or a script.", ...bind("userData") })
+      /* @__PURE__ */ jsx93(TextField, { label: "User data", rows: 6, mono: true, hint: "A #cloud-config document or a script.", ...bind("userData") })
     ] })
   ] });
 }
@@ -8803,13 +8952,13 @@ function editCloudInit(subject) {
   const present = subject.spec.cloud_init;
   const initial2 = guestValues(present);
   const before = cloudInitOf(initial2);
-  return edit(subject, {
+  return edit2(subject, {
     label: present ? "Edit" : "Set up",
     title: `cloud-init of ${subject.vm.name}`,
     description: "The guest reads these settings when it boots.",
     wide: true,
     initial: { guest: initial2 },
-    form: (form) => /* @__PURE__ */ jsx91(GuestFields, { hasPassword: !!present?.password_hash, ...form.bind("guest") }),
+    form: (form) => /* @__PURE__ */ jsx93(GuestFields, { hasPassword: !!present?.password_hash, ...form.bind("guest") }),
     valid: ({ guest }) => isGuestValid(guest),
     // Only what the user has changed: the fields cannot express every way to write these keys.
     edits: ({ guest }) => Object.fromEntries(
@@ -8823,7 +8972,7 @@ function editCloudInit(subject) {
 }
 
 // src/screens/vms/hardware/machine.tsx
-import { Fragment as Fragment68, jsx as jsx92, jsxs as jsxs83 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment70, jsx as jsx94, jsxs as jsxs85 } from "./lib-preact-3d10af82.js";
 var DEFAULT = { value: "", label: "Default" };
 var SYSTEMS = [
   { value: "linux", label: "Linux" },
@@ -8864,7 +9013,7 @@ function editMachine(subject) {
   const { vm, spec } = subject;
   const word = (value) => String(value ?? "");
   const flag = (value) => value && value === "true";
-  return edit(subject, {
+  return edit2(subject, {
     label: "Edit",
     title: `Machine of ${vm.name}`,
     description: "The guest sees other hardware afterwards, and needs drivers for it.",
@@ -8881,10 +9030,10 @@ function editMachine(subject) {
       hyperv: word(spec.hyperv),
       nested: word(spec.nested)
     },
-    form: (form) => /* @__PURE__ */ jsxs83(Fragment68, { children: [
-      /* @__PURE__ */ jsxs83(Columns, { children: [
-        /* @__PURE__ */ jsx92(SelectField, { label: "Machine type", options: MACHINES, ...form.bind("machine") }),
-        /* @__PURE__ */ jsx92(
+    form: (form) => /* @__PURE__ */ jsxs85(Fragment70, { children: [
+      /* @__PURE__ */ jsxs85(Columns, { children: [
+        /* @__PURE__ */ jsx94(SelectField, { label: "Machine type", options: MACHINES, ...form.bind("machine") }),
+        /* @__PURE__ */ jsx94(
           SelectField,
           {
             label: "Guest system",
@@ -8892,10 +9041,10 @@ function editMachine(subject) {
             ...form.bind("os")
           }
         ),
-        /* @__PURE__ */ jsx92(SelectField, { label: "TPM", options: SWITCH, ...form.bind("tpm") }),
-        /* @__PURE__ */ jsx92(SelectField, { label: "Secure Boot", options: SWITCH, ...form.bind("secureBoot") })
+        /* @__PURE__ */ jsx94(SelectField, { label: "TPM", options: SWITCH, ...form.bind("tpm") }),
+        /* @__PURE__ */ jsx94(SelectField, { label: "Secure Boot", options: SWITCH, ...form.bind("secureBoot") })
       ] }),
-      /* @__PURE__ */ jsx92(
+      /* @__PURE__ */ jsx94(
         TextField,
         {
           label: "Boot order",
@@ -8904,13 +9053,13 @@ function editMachine(subject) {
           ...form.bind("order")
         }
       ),
-      /* @__PURE__ */ jsx92(More, { children: /* @__PURE__ */ jsxs83(Columns, { children: [
-        /* @__PURE__ */ jsx92(SelectField, { label: "Display", options: [DEFAULT, "vga", "none"], ...form.bind("display") }),
-        /* @__PURE__ */ jsx92(SelectField, { label: "USB tablet", options: SWITCH, ...form.bind("tablet") }),
-        /* @__PURE__ */ jsx92(SelectField, { label: "CD-ROM bus", options: [DEFAULT, "sata", "scsi"], ...form.bind("cdromBus") }),
-        /* @__PURE__ */ jsx92(SelectField, { label: "Real-time clock", options: [DEFAULT, "utc", "local"], ...form.bind("rtc") }),
-        /* @__PURE__ */ jsx92(SelectField, { label: "Hyper-V enlightenments", options: SWITCH, ...form.bind("hyperv") }),
-        /* @__PURE__ */ jsx92(SelectField, { label: "Nested virtualization", options: SWITCH, ...form.bind("nested") })
+      /* @__PURE__ */ jsx94(More, { children: /* @__PURE__ */ jsxs85(Columns, { children: [
+        /* @__PURE__ */ jsx94(SelectField, { label: "Display", options: [DEFAULT, "vga", "none"], ...form.bind("display") }),
+        /* @__PURE__ */ jsx94(SelectField, { label: "USB tablet", options: SWITCH, ...form.bind("tablet") }),
+        /* @__PURE__ */ jsx94(SelectField, { label: "CD-ROM bus", options: [DEFAULT, "sata", "scsi"], ...form.bind("cdromBus") }),
+        /* @__PURE__ */ jsx94(SelectField, { label: "Real-time clock", options: [DEFAULT, "utc", "local"], ...form.bind("rtc") }),
+        /* @__PURE__ */ jsx94(SelectField, { label: "Hyper-V enlightenments", options: SWITCH, ...form.bind("hyperv") }),
+        /* @__PURE__ */ jsx94(SelectField, { label: "Nested virtualization", options: SWITCH, ...form.bind("nested") })
       ] }) })
     ] }),
     edits: (values) => ({
@@ -8950,11 +9099,11 @@ var KEYBOARDS = [
 ];
 
 // src/screens/vms/hardware/settings.tsx
-import { Fragment as Fragment69, jsx as jsx93, jsxs as jsxs84 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment71, jsx as jsx95, jsxs as jsxs86 } from "./lib-preact-3d10af82.js";
 var sizeText2 = (size) => /^\d+$/.test(String(size)) ? `${parseSize(size) / 1024}KiB` : String(size ?? "");
 function editCompute(subject) {
   const { vm, spec } = subject;
-  return edit(subject, {
+  return edit2(subject, {
     label: "Edit",
     title: `Processors and memory of ${vm.name}`,
     initial: {
@@ -8965,14 +9114,14 @@ function editCompute(subject) {
       cpu: spec.cpu ?? "baseline",
       cpuFlags: spec.cpu_flags?.join(", ") ?? ""
     },
-    form: (form) => /* @__PURE__ */ jsxs84(Fragment69, { children: [
-      /* @__PURE__ */ jsxs84(Columns, { children: [
-        /* @__PURE__ */ jsx93(NumberField, { label: "vCPUs", required: true, min: 1, max: 64, ...form.bind("cpus") }),
-        /* @__PURE__ */ jsx93(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
-        /* @__PURE__ */ jsx93(NumberField, { label: "Hot-plug limit for vCPUs", min: 1, max: 64, placeholder: "8", ...form.bind("cpusMax") }),
-        /* @__PURE__ */ jsx93(SizeField, { label: "Hot-plug limit for memory", placeholder: "No hot-plug", ...form.bind("memoryMax") })
+    form: (form) => /* @__PURE__ */ jsxs86(Fragment71, { children: [
+      /* @__PURE__ */ jsxs86(Columns, { children: [
+        /* @__PURE__ */ jsx95(NumberField, { label: "vCPUs", required: true, min: 1, max: 254, ...form.bind("cpus") }),
+        /* @__PURE__ */ jsx95(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
+        /* @__PURE__ */ jsx95(NumberField, { label: "Hot-plug limit for vCPUs", min: 1, max: 64, placeholder: "8", ...form.bind("cpusMax") }),
+        /* @__PURE__ */ jsx95(SizeField, { label: "Hot-plug limit for memory", placeholder: "No hot-plug", ...form.bind("memoryMax") })
       ] }),
-      /* @__PURE__ */ jsx93(
+      /* @__PURE__ */ jsx95(
         SelectField,
         {
           label: "CPU model",
@@ -8986,7 +9135,7 @@ function editCompute(subject) {
           ...form.bind("cpu")
         }
       ),
-      /* @__PURE__ */ jsx93(TextField, { label: "CPU flags", hint: "+aes requires a feature, -avx512f hides one.", ...form.bind("cpuFlags") })
+      /* @__PURE__ */ jsx95(TextField, { label: "CPU flags", hint: "+aes requires a feature, -avx512f hides one.", ...form.bind("cpuFlags") })
     ] }),
     valid: ({ cpus, memory }) => cpus > 0 && parseSize(memory) > 0,
     edits: (values) => ({
@@ -9002,7 +9151,7 @@ function editCompute(subject) {
 function editHa(subject, label = "Edit") {
   const ha = subject.spec.ha ?? {};
   const probe = "guest-agent or ADDRESS:PORT";
-  return edit(subject, {
+  return edit2(subject, {
     label,
     title: `High availability of ${subject.vm.name}`,
     initial: {
@@ -9015,8 +9164,8 @@ function editHa(subject, label = "Edit") {
       ready: ha.ready ?? "",
       heartbeat: ha.heartbeat ?? ""
     },
-    form: (form) => /* @__PURE__ */ jsxs84(Fragment69, { children: [
-      /* @__PURE__ */ jsx93(
+    form: (form) => /* @__PURE__ */ jsxs86(Fragment71, { children: [
+      /* @__PURE__ */ jsx95(
         CheckField,
         {
           label: "Restart on another node if its node fails",
@@ -9024,9 +9173,9 @@ function editHa(subject, label = "Edit") {
           ...form.bind("enabled")
         }
       ),
-      /* @__PURE__ */ jsx93(CheckField, { label: "Return to the node that a rule prefers", ...form.bind("failback") }),
-      /* @__PURE__ */ jsxs84(Columns, { children: [
-        /* @__PURE__ */ jsx93(
+      /* @__PURE__ */ jsx95(CheckField, { label: "Return to the node that a rule prefers", ...form.bind("failback") }),
+      /* @__PURE__ */ jsxs86(Columns, { children: [
+        /* @__PURE__ */ jsx95(
           NumberField,
           {
             label: "Priority",
@@ -9038,13 +9187,13 @@ function editHa(subject, label = "Edit") {
             ...form.bind("priority")
           }
         ),
-        /* @__PURE__ */ jsx93(TextField, { label: "Start after", hint: "Names of VMs.", ...form.bind("after") })
+        /* @__PURE__ */ jsx95(TextField, { label: "Start after", hint: "Names of VMs.", ...form.bind("after") })
       ] }),
-      /* @__PURE__ */ jsx93(More, { children: /* @__PURE__ */ jsxs84(Columns, { children: [
-        /* @__PURE__ */ jsx93(NumberField, { label: "Retries on its node", placeholder: "1", min: 0, max: 10, ...form.bind("restarts") }),
-        /* @__PURE__ */ jsx93(NumberField, { label: "Other nodes to try", placeholder: "1", min: 0, max: 10, ...form.bind("relocations") }),
-        /* @__PURE__ */ jsx93(TextField, { label: "Readiness probe", hint: probe, ...form.bind("ready") }),
-        /* @__PURE__ */ jsx93(TextField, { label: "Liveness probe", hint: probe, ...form.bind("heartbeat") })
+      /* @__PURE__ */ jsx95(More, { children: /* @__PURE__ */ jsxs86(Columns, { children: [
+        /* @__PURE__ */ jsx95(NumberField, { label: "Retries on its node", placeholder: "1", min: 0, max: 10, ...form.bind("restarts") }),
+        /* @__PURE__ */ jsx95(NumberField, { label: "Other nodes to try", placeholder: "1", min: 0, max: 10, ...form.bind("relocations") }),
+        /* @__PURE__ */ jsx95(TextField, { label: "Readiness probe", hint: probe, ...form.bind("ready") }),
+        /* @__PURE__ */ jsx95(TextField, { label: "Liveness probe", hint: probe, ...form.bind("heartbeat") })
       ] }) })
     ] }),
     edits: (values) => ({
@@ -9073,7 +9222,7 @@ function editOptions(subject) {
   const { vm, spec } = subject;
   const { boot = {}, startup = {} } = spec;
   const keyboard = spec.keyboard ?? "";
-  return edit(subject, {
+  return edit2(subject, {
     label: "Edit",
     title: `Options of ${vm.name}`,
     initial: {
@@ -9087,20 +9236,20 @@ function editOptions(subject) {
       order: startup.order ?? NaN,
       delay: startup.delay ?? ""
     },
-    form: (form) => /* @__PURE__ */ jsxs84(Fragment69, { children: [
-      /* @__PURE__ */ jsx93(TextField, { label: "Notes", rows: 3, ...form.bind("description") }),
-      /* @__PURE__ */ jsx93(TextField, { label: "Tags", hint: "Separated by commas.", ...form.bind("tags") }),
-      boot.kernel && /* @__PURE__ */ jsx93(TextField, { label: "Kernel command line", mono: true, ...form.bind("cmdline") }),
-      /* @__PURE__ */ jsxs84(Columns, { children: [
-        !boot.kernel && !boot.firmware && /* @__PURE__ */ jsx93(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") }),
-        /* @__PURE__ */ jsx93(SelectField, { label: "When its node boots", options: ON_BOOT, ...form.bind("onBoot") })
+    form: (form) => /* @__PURE__ */ jsxs86(Fragment71, { children: [
+      /* @__PURE__ */ jsx95(TextField, { label: "Notes", rows: 3, ...form.bind("description") }),
+      /* @__PURE__ */ jsx95(TextField, { label: "Tags", hint: "Separated by commas.", ...form.bind("tags") }),
+      boot.kernel && /* @__PURE__ */ jsx95(TextField, { label: "Kernel command line", mono: true, ...form.bind("cmdline") }),
+      /* @__PURE__ */ jsxs86(Columns, { children: [
+        !boot.kernel && !boot.firmware && /* @__PURE__ */ jsx95(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") }),
+        /* @__PURE__ */ jsx95(SelectField, { label: "When its node boots", options: ON_BOOT, ...form.bind("onBoot") })
       ] }),
-      can("operator") && /* @__PURE__ */ jsxs84(Columns, { children: [
-        /* @__PURE__ */ jsx93(NumberField, { label: "Start order", hint: "Lower numbers start first.", min: 0, ...form.bind("order") }),
-        /* @__PURE__ */ jsx93(TextField, { label: "Delay after its start", hint: "Such as 30s.", ...form.bind("delay") })
+      can("operator") && /* @__PURE__ */ jsxs86(Columns, { children: [
+        /* @__PURE__ */ jsx95(NumberField, { label: "Start order", hint: "Lower numbers start first.", min: 0, ...form.bind("order") }),
+        /* @__PURE__ */ jsx95(TextField, { label: "Delay after its start", hint: "Such as 30s.", ...form.bind("delay") })
       ] }),
-      vm.display && /* @__PURE__ */ jsx93(SelectField, { label: "Keyboard layout", options: LAYOUTS, ...form.bind("keyboard") }),
-      /* @__PURE__ */ jsx93(CheckField, { label: "Protect against deletion", ...form.bind("protected") })
+      vm.display && /* @__PURE__ */ jsx95(SelectField, { label: "Keyboard layout", options: LAYOUTS, ...form.bind("keyboard") }),
+      /* @__PURE__ */ jsx95(CheckField, { label: "Protect against deletion", ...form.bind("protected") })
     ] }),
     edits: (values) => ({
       description: values.description,
@@ -9117,7 +9266,7 @@ function editOptions(subject) {
 }
 
 // src/screens/vms/create/image.tsx
-import { jsx as jsx94, jsxs as jsxs85 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx96, jsxs as jsxs87 } from "./lib-preact-3d10af82.js";
 var NO_NETWORK = "-";
 var DEFAULT_NETWORK = "default";
 var ownTags = () => can("Vms.Create") ? [] : session.value?.create_tags ?? [];
@@ -9235,7 +9384,7 @@ function FromImage({ iso }) {
   const choices = from === "Pool" ? imageOptions(images, iso ? "iso" : "disk") : (catalogue.data?.images ?? []).map(({ name, description }) => ({ value: name, label: description || name }));
   const what = iso ? "ISO" : "Image";
   const imageBytes = images?.find((image) => imageId(image) === values.reference)?.size_bytes;
-  return /* @__PURE__ */ jsxs85(
+  return /* @__PURE__ */ jsxs87(
     CreateForm,
     {
       missing,
@@ -9246,14 +9395,14 @@ function FromImage({ iso }) {
         disk_bytes: parseSize(values.disk) || imageBytes
       },
       command: commandOf(values, iso),
-      options: /* @__PURE__ */ jsx94(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx96(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create,
       children: [
-        /* @__PURE__ */ jsxs85(
+        /* @__PURE__ */ jsxs87(
           Card,
           {
             title: "Source",
-            actions: sources.length > 1 && /* @__PURE__ */ jsx94(
+            actions: sources.length > 1 && /* @__PURE__ */ jsx96(
               Segmented,
               {
                 label: "Source",
@@ -9263,14 +9412,14 @@ function FromImage({ iso }) {
               }
             ),
             children: [
-              from === "Upload" ? /* @__PURE__ */ jsx94(
+              from === "Upload" ? /* @__PURE__ */ jsx96(
                 FileField,
                 {
                   label: `${what} file`,
                   hint: iso ? void 0 : "Such as raw, qcow2 or VMDK. It may be compressed.",
                   onChange: ([file]) => form.set({ file })
                 }
-              ) : from === "URL" ? /* @__PURE__ */ jsx94(TextField, { label: `${what} URL`, type: "url", hint: "The node downloads it.", ...form.bind("reference") }) : /* @__PURE__ */ jsx94(
+              ) : from === "URL" ? /* @__PURE__ */ jsx96(TextField, { label: `${what} URL`, type: "url", hint: "The node downloads it.", ...form.bind("reference") }) : /* @__PURE__ */ jsx96(
                 SelectField,
                 {
                   label: what,
@@ -9282,15 +9431,15 @@ function FromImage({ iso }) {
                   ...form.bind("reference")
                 }
               ),
-              from === "Catalogue" && /* @__PURE__ */ jsx94(ErrorNotice, { error: catalogue.error }),
-              ["URL", "Upload"].includes(from) && /* @__PURE__ */ jsx94(TextField, { label: "SHA-256", placeholder: "Optional", mono: true, ...form.bind("sha256") })
+              from === "Catalogue" && /* @__PURE__ */ jsx96(ErrorNotice, { error: catalogue.error }),
+              ["URL", "Upload"].includes(from) && /* @__PURE__ */ jsx96(TextField, { label: "SHA-256", placeholder: "Optional", mono: true, ...form.bind("sha256") })
             ]
           }
         ),
-        /* @__PURE__ */ jsxs85(Card, { title: "General", children: [
-          /* @__PURE__ */ jsxs85(Columns, { children: [
-            /* @__PURE__ */ jsx94(NameField2, { ...form.bind("name") }),
-            /* @__PURE__ */ jsx94(
+        /* @__PURE__ */ jsxs87(Card, { title: "General", children: [
+          /* @__PURE__ */ jsxs87(Columns, { children: [
+            /* @__PURE__ */ jsx96(NameField2, { ...form.bind("name") }),
+            /* @__PURE__ */ jsx96(
               TextField,
               {
                 label: "Tags",
@@ -9298,16 +9447,16 @@ function FromImage({ iso }) {
                 ...form.bind("tags")
               }
             ),
-            /* @__PURE__ */ jsx94(NodeField, { label: "Node", ...form.bind("node") })
+            /* @__PURE__ */ jsx96(NodeField, { label: "Node", ...form.bind("node") })
           ] }),
-          /* @__PURE__ */ jsx94(CheckField, { label: "High availability", hint: "Restart on another node if its node fails.", ...form.bind("ha") }),
-          /* @__PURE__ */ jsxs85(More, { label: "Notes and ID", children: [
-            /* @__PURE__ */ jsx94(TextField, { label: "Notes", rows: 2, ...form.bind("description") }),
-            /* @__PURE__ */ jsx94(NumberField, { label: "Numeric ID", min: 100, placeholder: "The lowest free one", ...form.bind("vmid") })
+          /* @__PURE__ */ jsx96(CheckField, { label: "High availability", hint: "Restart on another node if its node fails.", ...form.bind("ha") }),
+          /* @__PURE__ */ jsxs87(More, { label: "Notes and ID", children: [
+            /* @__PURE__ */ jsx96(TextField, { label: "Notes", rows: 2, ...form.bind("description") }),
+            /* @__PURE__ */ jsx96(NumberField, { label: "Numeric ID", min: 100, placeholder: "The lowest free one", ...form.bind("vmid") })
           ] })
         ] }),
-        /* @__PURE__ */ jsxs85(Card, { title: "Hardware", children: [
-          /* @__PURE__ */ jsx94(
+        /* @__PURE__ */ jsxs87(Card, { title: "Hardware", children: [
+          /* @__PURE__ */ jsx96(
             SelectField,
             {
               label: "Guest system",
@@ -9317,12 +9466,12 @@ function FromImage({ iso }) {
               onChange: (os) => form.set(os === "windows" ? { os, firmware: "uefi" } : { os })
             }
           ),
-          /* @__PURE__ */ jsxs85(Columns, { children: [
-            /* @__PURE__ */ jsx94(NumberField, { label: "vCPUs", required: true, min: 1, max: 64, ...form.bind("cpus") }),
-            /* @__PURE__ */ jsx94(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
-            /* @__PURE__ */ jsx94(SizeField, { label: "Disk size", required: iso, placeholder: iso ? "" : "As the image", ...form.bind("disk") })
+          /* @__PURE__ */ jsxs87(Columns, { children: [
+            /* @__PURE__ */ jsx96(NumberField, { label: "vCPUs", required: true, min: 1, max: 254, ...form.bind("cpus") }),
+            /* @__PURE__ */ jsx96(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
+            /* @__PURE__ */ jsx96(SizeField, { label: "Disk size", required: iso, placeholder: iso ? "" : "As the image", ...form.bind("disk") })
           ] }),
-          /* @__PURE__ */ jsx94(
+          /* @__PURE__ */ jsx96(
             SelectField,
             {
               label: "Pool for the disk",
@@ -9332,8 +9481,8 @@ function FromImage({ iso }) {
               value: values.pool
             }
           ),
-          /* @__PURE__ */ jsxs85(Columns, { children: [
-            /* @__PURE__ */ jsx94(
+          /* @__PURE__ */ jsxs87(Columns, { children: [
+            /* @__PURE__ */ jsx96(
               SelectField,
               {
                 label: "Network",
@@ -9346,7 +9495,7 @@ function FromImage({ iso }) {
                 value: values.network
               }
             ),
-            /* @__PURE__ */ jsx94(
+            /* @__PURE__ */ jsx96(
               NumberField,
               {
                 label: "VLAN",
@@ -9357,15 +9506,15 @@ function FromImage({ iso }) {
                 ...form.bind("vlan")
               }
             ),
-            /* @__PURE__ */ jsx94(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") })
+            /* @__PURE__ */ jsx96(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") })
           ] })
         ] }),
-        !iso && /* @__PURE__ */ jsx94(
+        !iso && /* @__PURE__ */ jsx96(
           Card,
           {
             title: "First boot",
             description: "For images with cloud-init. Set a password or a key to be able to log in.",
-            children: /* @__PURE__ */ jsx94(GuestFields, { ...form.bind("guest") })
+            children: /* @__PURE__ */ jsx96(GuestFields, { ...form.bind("guest") })
           }
         )
       ]
@@ -9374,7 +9523,7 @@ function FromImage({ iso }) {
 }
 
 // src/screens/vms/create/import.tsx
-import { Fragment as Fragment70, jsx as jsx95, jsxs as jsxs86 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment72, jsx as jsx97, jsxs as jsxs88 } from "./lib-preact-3d10af82.js";
 var DEFINITION = /\.(ova|ovf|vmx|conf|xml|vma(\.\w+)?)$/i;
 var STORAGE_CFG = "storage.cfg";
 var DROP = "/drop";
@@ -9389,21 +9538,21 @@ var INITIAL2 = {
   /** For a key of the report: DROP, or the name of the file to read it from. */
   remedies: {}
 };
-var COLUMNS18 = [
-  { title: "Setting", cell: (row) => /* @__PURE__ */ jsx95("code", { children: row.key }) },
-  { title: "Outcome", cell: (row) => /* @__PURE__ */ jsx95(Badge, { tone: row.tone, children: row.outcome }) },
+var COLUMNS19 = [
+  { title: "Setting", cell: (row) => /* @__PURE__ */ jsx97("code", { children: row.key }) },
+  { title: "Outcome", cell: (row) => /* @__PURE__ */ jsx97(Badge, { tone: row.tone, children: row.outcome }) },
   {
     title: "Details",
     wrap: true,
-    cell: (row) => /* @__PURE__ */ jsxs86(Fragment70, { children: [
-      /* @__PURE__ */ jsx95("div", { children: row.detail }),
-      /* @__PURE__ */ jsx95("div", { class: "muted", children: row.value })
+    cell: (row) => /* @__PURE__ */ jsxs88(Fragment72, { children: [
+      /* @__PURE__ */ jsx97("div", { children: row.detail }),
+      /* @__PURE__ */ jsx97("div", { class: "muted", children: row.value })
     ] })
   }
 ];
 function Report({ result }) {
   const rows = (settings, outcome, tone) => settings.map((setting) => ({ ...setting, outcome, tone }));
-  return /* @__PURE__ */ jsx95(Card, { title: "What happens to each setting", flush: true, children: /* @__PURE__ */ jsx95(
+  return /* @__PURE__ */ jsx97(Card, { title: "What happens to each setting", flush: true, children: /* @__PURE__ */ jsx97(
     Table,
     {
       label: "Settings",
@@ -9412,7 +9561,7 @@ function Report({ result }) {
         ...rows(result.ignored, "Ignored", "warn"),
         ...rows(result.mapped, "Kept", "ok")
       ],
-      columns: COLUMNS18,
+      columns: COLUMNS19,
       rowKey: (row) => [row.outcome, row.key, row.detail].join()
     }
   ) });
@@ -9426,7 +9575,7 @@ function Remedies({ form, blocking }) {
     { value: DROP, label: "Import without it" },
     ...files.filter(({ name }) => !DEFINITION.test(name)).map(({ name }) => ({ value: name, label: `Read from ${name}` }))
   ];
-  return /* @__PURE__ */ jsx95(Card, { title: "Settings that need a decision", children: keys.map((key) => /* @__PURE__ */ jsx95(
+  return /* @__PURE__ */ jsx97(Card, { title: "Settings that need a decision", children: keys.map((key) => /* @__PURE__ */ jsx97(
     SelectField,
     {
       label: key,
@@ -9469,7 +9618,7 @@ function FromImport() {
   const missing = !main ? "Choose the VM's files." : !!name && !isName(name) && "Correct the name.";
   const key = JSON.stringify([header, files.map((file) => [file.name, file.lastModified])]);
   const { answer, error } = useDryRun(!missing && key, (signal11) => request(true, { signal: signal11 }));
-  return /* @__PURE__ */ jsxs86(
+  return /* @__PURE__ */ jsxs88(
     CreateForm,
     {
       submit: "Import VM",
@@ -9489,7 +9638,7 @@ function FromImport() {
         return { name: result?.vm?.name ?? name };
       },
       children: [
-        /* @__PURE__ */ jsx95(Card, { title: "Source", children: /* @__PURE__ */ jsx95(
+        /* @__PURE__ */ jsx97(Card, { title: "Source", children: /* @__PURE__ */ jsx97(
           FileField,
           {
             label: "Files",
@@ -9498,16 +9647,16 @@ function FromImport() {
             onChange: (files2) => form.set({ files: files2, remedies: {} })
           }
         ) }),
-        /* @__PURE__ */ jsxs86(Card, { title: "General", children: [
-          /* @__PURE__ */ jsxs86(Columns, { children: [
-            /* @__PURE__ */ jsx95(NameField2, { placeholder: "As in the source", ...form.bind("name") }),
-            /* @__PURE__ */ jsx95(NodeField, { label: "Node", ...form.bind("node") })
+        /* @__PURE__ */ jsxs88(Card, { title: "General", children: [
+          /* @__PURE__ */ jsxs88(Columns, { children: [
+            /* @__PURE__ */ jsx97(NameField2, { placeholder: "As in the source", ...form.bind("name") }),
+            /* @__PURE__ */ jsx97(NodeField, { label: "Node", ...form.bind("node") })
           ] }),
-          /* @__PURE__ */ jsxs86(Columns, { children: [
-            /* @__PURE__ */ jsx95(SelectField, { label: "Pool for the disks", options: pools.map(poolOption), ...form.bind("pool"), value: pool }),
-            /* @__PURE__ */ jsx95(SelectField, { label: "Disk format", options: ["raw", "qcow2"], ...form.bind("format") })
+          /* @__PURE__ */ jsxs88(Columns, { children: [
+            /* @__PURE__ */ jsx97(SelectField, { label: "Pool for the disks", options: pools.map(poolOption), ...form.bind("pool"), value: pool }),
+            /* @__PURE__ */ jsx97(SelectField, { label: "Disk format", options: ["raw", "qcow2"], ...form.bind("format") })
           ] }),
-          /* @__PURE__ */ jsx95(
+          /* @__PURE__ */ jsx97(
             TextField,
             {
               label: "Networks",
@@ -9516,7 +9665,7 @@ function FromImport() {
               ...form.bind("networks")
             }
           ),
-          /* @__PURE__ */ jsx95(
+          /* @__PURE__ */ jsx97(
             CheckField,
             {
               label: "New MAC addresses and a new ID",
@@ -9525,8 +9674,8 @@ function FromImport() {
             }
           )
         ] }),
-        /* @__PURE__ */ jsx95(Remedies, { form, blocking: answer?.blocking ?? [] }),
-        answer && /* @__PURE__ */ jsx95(Report, { result: answer })
+        /* @__PURE__ */ jsx97(Remedies, { form, blocking: answer?.blocking ?? [] }),
+        answer && /* @__PURE__ */ jsx97(Report, { result: answer })
       ]
     }
   );
@@ -9534,7 +9683,7 @@ function FromImport() {
 
 // src/screens/vms/create/template.tsx
 import { LayoutTemplate as LayoutTemplate2 } from "./lib-lucide-a0a83696.js";
-import { jsx as jsx96, jsxs as jsxs87 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx98, jsxs as jsxs89 } from "./lib-preact-3d10af82.js";
 function Choose({ vms: vms2, templates, first }) {
   const form = useForm({ template: first.name, name: "", start: true });
   const { name, start } = form.values;
@@ -9549,48 +9698,48 @@ function Choose({ vms: vms2, templates, first }) {
     if (task.state !== "done") throw new Error(task.error);
     return { name, startTask: start ? (await post(name, "start")).task_id : void 0 };
   };
-  return /* @__PURE__ */ jsxs87(
+  return /* @__PURE__ */ jsxs89(
     CreateForm,
     {
       missing: !isName(name) && "Give the VM a name.",
       check: taken ? { error: new ApiError(409, "vm-exists", `There is a VM named ${name} already.`) } : { answer: "" },
       amounts: { ...template, disk_bytes: sum(disks, (disk) => parseSize(disk.size) || 0) },
       command: clusterctl("vm", "clone", template.name, name || "NAME", start && "--start"),
-      options: /* @__PURE__ */ jsx96(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx98(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create,
       children: [
-        /* @__PURE__ */ jsxs87(Card, { title: "Source", children: [
-          /* @__PURE__ */ jsx96(SelectField, { label: "Template", options: templates.map((vm) => vm.name), ...form.bind("template") }),
-          /* @__PURE__ */ jsx96(
+        /* @__PURE__ */ jsxs89(Card, { title: "Source", children: [
+          /* @__PURE__ */ jsx98(SelectField, { label: "Template", options: templates.map((vm) => vm.name), ...form.bind("template") }),
+          /* @__PURE__ */ jsx98(
             Facts,
             {
               items: [
                 ["Size", `${plural(template.cpus, "vCPU")}, ${bytes(template.memory_bytes)}`],
                 ["Disks to copy", disks.map((disk) => disk.image).join(", ")],
                 ["Networks", spec?.nics?.map((nic) => nic.network).join(", ")],
-                ["Notes", spec?.description && /* @__PURE__ */ jsx96("span", { class: "vm-notes", children: spec.description })]
+                ["Notes", spec?.description && /* @__PURE__ */ jsx98("span", { class: "vm-notes", children: spec.description })]
               ]
             }
           )
         ] }),
-        /* @__PURE__ */ jsx96(Card, { title: "General", children: /* @__PURE__ */ jsx96(NameField2, { ...form.bind("name") }) })
+        /* @__PURE__ */ jsx98(Card, { title: "General", children: /* @__PURE__ */ jsx98(NameField2, { ...form.bind("name") }) })
       ]
     }
   );
 }
 function FromTemplate() {
-  return /* @__PURE__ */ jsx96(Loaded, { from: useVms(), children: ({ vms: vms2 }) => {
+  return /* @__PURE__ */ jsx98(Loaded, { from: useVms(), children: ({ vms: vms2 }) => {
     const templates = vms2.filter((vm) => vm.template);
-    if (templates[0]) return /* @__PURE__ */ jsx96(Choose, { vms: vms2, templates, first: templates[0] });
-    return /* @__PURE__ */ jsx96(Card, { flush: true, children: /* @__PURE__ */ jsx96(Empty, { icon: LayoutTemplate2, title: "No templates yet", children: "Prepare a VM, shut it down, and choose \u201CConvert to template\u201D in its menu." }) });
+    if (templates[0]) return /* @__PURE__ */ jsx98(Choose, { vms: vms2, templates, first: templates[0] });
+    return /* @__PURE__ */ jsx98(Card, { flush: true, children: /* @__PURE__ */ jsx98(Empty, { icon: LayoutTemplate2, title: "No templates yet", children: "Prepare a VM, shut it down, and choose \u201CConvert to template\u201D in its menu." }) });
   } });
 }
 
 // src/screens/vms/create/page.tsx
-import { Fragment as Fragment71, jsx as jsx97, jsxs as jsxs88 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment73, jsx as jsx99, jsxs as jsxs90 } from "./lib-preact-3d10af82.js";
 var WAYS = [
-  { id: "image", label: "Image", hint: "A ready-made disk", Icon: Cloud, Form: () => /* @__PURE__ */ jsx97(FromImage, { iso: false }) },
-  { id: "iso", label: "ISO", hint: "Run an installer", Icon: Disc32, Form: () => /* @__PURE__ */ jsx97(FromImage, { iso: true }) },
+  { id: "image", label: "Image", hint: "A ready-made disk", Icon: Cloud, Form: () => /* @__PURE__ */ jsx99(FromImage, { iso: false }) },
+  { id: "iso", label: "ISO", hint: "Run an installer", Icon: Disc32, Form: () => /* @__PURE__ */ jsx99(FromImage, { iso: true }) },
   { id: "template", label: "Template", hint: "Clone a prepared VM", Icon: LayoutTemplate3, Form: FromTemplate },
   { id: "import", label: "Import", hint: "Proxmox, VMware, libvirt", Icon: Import, Form: FromImport },
   { id: "document", label: "Document", hint: "Write it in TOML", Icon: FileCode, Form: FromDocument }
@@ -9598,9 +9747,9 @@ var WAYS = [
 function CreatePage() {
   const ways = WAYS.filter(({ id }) => id !== "import" || can("Imports.ImportVm"));
   const chosen = ways.find(({ id }) => id === query("from")) ?? ways[0];
-  return /* @__PURE__ */ jsxs88(Fragment71, { children: [
-    /* @__PURE__ */ jsx97(PageHeader, { title: "Create a VM", back: { label: "Virtual machines", href: "/vms" } }),
-    /* @__PURE__ */ jsx97("div", { class: "vm-ways", role: "group", "aria-label": "Create from", children: ways.map(({ id, label, hint, Icon }) => /* @__PURE__ */ jsxs88(
+  return /* @__PURE__ */ jsxs90(Fragment73, { children: [
+    /* @__PURE__ */ jsx99(PageHeader, { title: "Create a VM", back: { label: "Virtual machines", href: "/vms" } }),
+    /* @__PURE__ */ jsx99("div", { class: "vm-ways", role: "group", "aria-label": "Create from", children: ways.map(({ id, label, hint, Icon }) => /* @__PURE__ */ jsxs90(
       "button",
       {
         type: "button",
@@ -9608,14 +9757,14 @@ function CreatePage() {
         "aria-pressed": id === chosen?.id,
         onClick: () => setQuery("from", id),
         children: [
-          /* @__PURE__ */ jsx97(Icon, {}),
-          /* @__PURE__ */ jsx97("strong", { children: label }),
-          /* @__PURE__ */ jsx97("span", { class: "hint wide-only", children: hint })
+          /* @__PURE__ */ jsx99(Icon, {}),
+          /* @__PURE__ */ jsx99("strong", { children: label }),
+          /* @__PURE__ */ jsx99("span", { class: "hint wide-only", children: hint })
         ]
       },
       id
     )) }),
-    chosen && /* @__PURE__ */ jsx97(chosen.Form, {})
+    chosen && /* @__PURE__ */ jsx99(chosen.Form, {})
   ] });
 }
 
@@ -9626,22 +9775,22 @@ import { useMemo as useMemo8, useState as useState22 } from "./lib-preact-3d10af
 // src/screens/vms/bulk.tsx
 import { signal as signal10 } from "./lib-preact-3d10af82.js";
 import { ArrowRightLeft as ArrowRightLeft4, OctagonX as OctagonX2, Pause as Pause2, Play as Play4, Power as Power3, RotateCw as RotateCw3, Tag, Trash2 as Trash218 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment72, jsx as jsx98, jsxs as jsxs89 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment74, jsx as jsx100, jsxs as jsxs91 } from "./lib-preact-3d10af82.js";
 function Outcome2({ total, failures }) {
-  if (failures.length === 0) return /* @__PURE__ */ jsxs89(Notice, { tone: "ok", children: [
+  if (failures.length === 0) return /* @__PURE__ */ jsxs91(Notice, { tone: "ok", children: [
     "Done for ",
     plural(total, "VM"),
     "."
   ] });
-  return /* @__PURE__ */ jsxs89(Fragment72, { children: [
-    /* @__PURE__ */ jsxs89(Notice, { tone: "danger", children: [
+  return /* @__PURE__ */ jsxs91(Fragment74, { children: [
+    /* @__PURE__ */ jsxs91(Notice, { tone: "danger", children: [
       "Failed for ",
       failures.length,
       " of ",
       plural(total, "VM"),
       "."
     ] }),
-    /* @__PURE__ */ jsx98(Facts, { items: failures })
+    /* @__PURE__ */ jsx100(Facts, { items: failures })
   ] });
 }
 function bulk(selected, spec) {
@@ -9673,26 +9822,26 @@ function bulk(selected, spec) {
     title: `${spec.title ?? spec.label} ${plural(names.length, "VM")}`,
     vm: "any",
     when: names.length > 0,
-    description: /* @__PURE__ */ jsxs89(Fragment72, { children: [
-      /* @__PURE__ */ jsx98("p", { children: someOf(names, 12) }),
-      skipped > 0 && /* @__PURE__ */ jsxs89("p", { children: [
+    description: /* @__PURE__ */ jsxs91(Fragment74, { children: [
+      /* @__PURE__ */ jsx100("p", { children: someOf(names, 12) }),
+      skipped > 0 && /* @__PURE__ */ jsxs91("p", { children: [
         "Skipped, because this does not apply to them: ",
         plural(skipped, "selected VM"),
         "."
       ] })
     ] }),
-    form: (form) => finished.value === void 0 ? spec.form?.(form) : /* @__PURE__ */ jsxs89("div", { class: "field", children: [
-      /* @__PURE__ */ jsxs89("span", { class: "hint", children: [
+    form: (form) => finished.value === void 0 ? spec.form?.(form) : /* @__PURE__ */ jsxs91("div", { class: "field", children: [
+      /* @__PURE__ */ jsxs91("span", { class: "hint", children: [
         finished.value,
         " of ",
         names.length,
         " finished. Cancel skips those that have not begun."
       ] }),
-      /* @__PURE__ */ jsx98(Progress, { label: "Progress", done: finished.value, total: names.length })
+      /* @__PURE__ */ jsx100(Progress, { label: "Progress", done: finished.value, total: names.length })
     ] }),
     command: (values) => spec.command(names, values),
     run: run2,
-    result: (failures) => /* @__PURE__ */ jsx98(Outcome2, { total: names.length, failures })
+    result: (failures) => /* @__PURE__ */ jsx100(Outcome2, { total: names.length, failures })
   });
 }
 var simple2 = (verb) => ({
@@ -9703,7 +9852,7 @@ var simple2 = (verb) => ({
 var graceful2 = (verb) => ({
   applies: APPLIES[verb],
   initial: GRACEFUL,
-  form: (form) => /* @__PURE__ */ jsx98(GracefulFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx100(GracefulFields, { form }),
   command: (names, values) => clusterctl("vm", verb, names, gracefulFlags(values)),
   run: (name, values) => post(name, verb, values)
 });
@@ -9722,7 +9871,7 @@ var bulkActions = (vms2) => [
     applies: APPLIES.migrate,
     atOnce: 1,
     initial: { target: "" },
-    form: (form) => /* @__PURE__ */ jsx98(NodeField, { label: "Target node", ...form.bind("target") }),
+    form: (form) => /* @__PURE__ */ jsx100(NodeField, { label: "Target node", ...form.bind("target") }),
     command: (names, { target }) => names.map((name) => clusterctl("vm", "migrate", name, target || void 0)).join("\n"),
     run: (name, values) => post(name, "migrate", values)
   }),
@@ -9734,7 +9883,7 @@ var bulkActions = (vms2) => [
     applies: () => true,
     atOnce: 4,
     initial: { tag: "" },
-    form: (form) => /* @__PURE__ */ jsx98(TextField, { label: "Tag", required: true, pattern: "[\\w+.\\-]{1,64}", ...form.bind("tag") }),
+    form: (form) => /* @__PURE__ */ jsx100(TextField, { label: "Tag", required: true, pattern: "[\\w+.\\-]{1,64}", ...form.bind("tag") }),
     command: (names, { tag }) => {
       const tagged = new Set(vms2.filter((vm) => vm.tags.includes(tag)).map((vm) => vm.name));
       const commands = names.filter((name) => !tagged.has(name));
@@ -9755,43 +9904,43 @@ var bulkActions = (vms2) => [
     confirm: "These VMs are removed from the cluster. Deleted disks cannot be brought back.",
     confirmName: "delete",
     initial: { withDisks: mustDeleteDisks() },
-    form: (form) => /* @__PURE__ */ jsx98(DisksField, { form }),
+    form: (form) => /* @__PURE__ */ jsx100(DisksField, { form }),
     command: (names, { withDisks }) => clusterctl("vm", "delete", names, withDisks && "--with-disks"),
     run: (name, { withDisks }) => remove3(name, withDisks)
   })
 ];
 
 // src/screens/vms/list.tsx
-import { Fragment as Fragment73, jsx as jsx99, jsxs as jsxs90 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment75, jsx as jsx101, jsxs as jsxs92 } from "./lib-preact-3d10af82.js";
 var SHOWN_TAGS = 2;
-var HA_ICON = /* @__PURE__ */ jsx99(ShieldCheck7, { class: "muted", role: "img", "aria-label": "High availability" });
-var PROTECTED_ICON = /* @__PURE__ */ jsx99(Lock2, { class: "muted", role: "img", "aria-label": "Protected" });
+var HA_ICON = /* @__PURE__ */ jsx101(ShieldCheck7, { class: "muted", role: "img", "aria-label": "High availability" });
+var PROTECTED_ICON = /* @__PURE__ */ jsx101(Lock2, { class: "muted", role: "img", "aria-label": "Protected" });
 var cpuShare = ({ usage, cpus }) => usage ? usage.cpu_milli / (1e3 * cpus) : -1;
-var COLUMNS19 = [
+var COLUMNS20 = [
   {
     title: "Name",
     sort: (vm) => vm.name,
-    cell: (vm) => /* @__PURE__ */ jsxs90("div", { class: "row", children: [
-      /* @__PURE__ */ jsx99("a", { class: "name truncate", href: url`/vms/${vm.name}`, children: vm.name }),
+    cell: (vm) => /* @__PURE__ */ jsxs92("div", { class: "row", children: [
+      /* @__PURE__ */ jsx101("a", { class: "name truncate", href: url`/vms/${vm.name}`, children: vm.name }),
       vm.ha && HA_ICON,
       vm.protected && PROTECTED_ICON
     ] })
   },
-  { title: "State", width: "124px", sort: stateOf, cell: (vm) => /* @__PURE__ */ jsx99(VmStatus, { vm }) },
+  { title: "State", width: "124px", sort: stateOf, cell: (vm) => /* @__PURE__ */ jsx101(VmStatus, { vm }) },
   {
     title: "ID",
     width: "68px",
     wideOnly: true,
     sort: (vm) => vm.vmid ?? 0,
-    cell: (vm) => /* @__PURE__ */ jsx99("span", { class: "muted number", children: vm.vmid })
+    cell: (vm) => /* @__PURE__ */ jsx101("span", { class: "muted number", children: vm.vmid })
   },
   { title: "Node", width: "8%", wideOnly: true, sort: (vm) => vm.node, cell: (vm) => vm.node },
   {
     title: "Tags",
     width: "16%",
     wideOnly: true,
-    cell: ({ tags }) => /* @__PURE__ */ jsxs90("div", { class: "row vm-tags", children: [
-      tags.slice(0, SHOWN_TAGS).map((tag, at) => /* @__PURE__ */ jsx99(
+    cell: ({ tags }) => /* @__PURE__ */ jsxs92("div", { class: "row vm-tags", children: [
+      tags.slice(0, SHOWN_TAGS).map((tag, at) => /* @__PURE__ */ jsx101(
         "button",
         {
           type: "button",
@@ -9802,7 +9951,7 @@ var COLUMNS19 = [
         },
         at
       )),
-      tags.length > SHOWN_TAGS && /* @__PURE__ */ jsxs90("span", { class: "muted", title: tags.join(", "), children: [
+      tags.length > SHOWN_TAGS && /* @__PURE__ */ jsxs92("span", { class: "muted", title: tags.join(", "), children: [
         "+",
         tags.length - SHOWN_TAGS
       ] })
@@ -9813,14 +9962,14 @@ var COLUMNS19 = [
     width: "12%",
     wideOnly: true,
     sort: cpuShare,
-    cell: (vm) => vm.usage ? /* @__PURE__ */ jsx99("div", { class: "vm-cpu", children: /* @__PURE__ */ jsx99(Meter, { label: "CPU", value: cpuShare(vm), max: 1, text: `${Math.round(100 * cpuShare(vm))}% of ${vm.cpus}` }) }) : /* @__PURE__ */ jsx99("span", { class: "muted", children: plural(vm.cpus, "vCPU") })
+    cell: (vm) => vm.usage ? /* @__PURE__ */ jsx101("div", { class: "vm-cpu", children: /* @__PURE__ */ jsx101(Meter, { label: "CPU", value: cpuShare(vm), max: 1, text: `${Math.round(100 * cpuShare(vm))}% of ${vm.cpus}` }) }) : /* @__PURE__ */ jsx101("span", { class: "muted", children: plural(vm.cpus, "vCPU") })
   },
   {
     title: "Memory",
     width: "17%",
     wideOnly: true,
     sort: (vm) => vm.usage?.memory_used_bytes ?? -1 / vm.memory_bytes,
-    cell: ({ usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx99(MemoryMeter, { used: usage.memory_used_bytes, all: memory_bytes }) : /* @__PURE__ */ jsx99("span", { class: "muted", children: bytes(memory_bytes) })
+    cell: ({ usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx101(MemoryMeter, { used: usage.memory_used_bytes, all: memory_bytes }) : /* @__PURE__ */ jsx101("span", { class: "muted", children: bytes(memory_bytes) })
   },
   {
     title: "Uptime",
@@ -9836,7 +9985,7 @@ var COLUMNS19 = [
     width: "56px",
     right: true,
     // The actions are made when the menu opens, not for each row.
-    cell: (vm) => (can("Vms.Start", vm) || mayClone(vm)) && /* @__PURE__ */ jsx99(Menu, { label: `Actions for ${vm.name}`, items: () => menuItems(vmActions(vm)) })
+    cell: (vm) => (can("Vms.Start", vm) || mayClone(vm)) && /* @__PURE__ */ jsx101(Menu, { label: `Actions for ${vm.name}`, items: () => menuItems(vmActions(vm)) })
   }
 ];
 function Filter2({ name, counts }) {
@@ -9846,7 +9995,7 @@ function Filter2({ name, counts }) {
 function filterSelect(name, counts, chosen) {
   const values = [.../* @__PURE__ */ new Set([...counts.keys(), chosen])].filter(Boolean).sort();
   if (values.length === 0) return null;
-  return /* @__PURE__ */ jsxs90(
+  return /* @__PURE__ */ jsxs92(
     "select",
     {
       class: "input vm-filter",
@@ -9854,12 +10003,12 @@ function filterSelect(name, counts, chosen) {
       value: chosen,
       onChange: (event) => setQuery(name, event.currentTarget.value),
       children: [
-        /* @__PURE__ */ jsxs90("option", { value: "", children: [
+        /* @__PURE__ */ jsxs92("option", { value: "", children: [
           "All ",
           name,
           "s"
         ] }),
-        values.map((value) => /* @__PURE__ */ jsxs90("option", { value, children: [
+        values.map((value) => /* @__PURE__ */ jsxs92("option", { value, children: [
           name === "state" ? capitalize(value) : value,
           " (",
           counts.get(value) ?? 0,
@@ -9891,53 +10040,53 @@ function Filtered({ all }) {
     );
   }, [vms2, text, state, node, tag]);
   const selected = keys.size > 0 ? shown2.filter((vm) => keys.has(vm.name)) : [];
-  return /* @__PURE__ */ jsxs90(Fragment73, { children: [
-    /* @__PURE__ */ jsxs90("div", { class: "row wrap vm-toolbar", children: [
-      /* @__PURE__ */ jsx99(SearchBox, { label: "Search VMs", value: text, onChange: (value) => typeQuery("q", value) }),
-      /* @__PURE__ */ jsx99(Filter2, { name: "state", counts: index.states }),
-      /* @__PURE__ */ jsx99(Filter2, { name: "node", counts: index.nodes }),
-      /* @__PURE__ */ jsx99(Filter2, { name: "tag", counts: index.tags }),
-      /* @__PURE__ */ jsx99("span", { class: "muted small-text", role: "status", children: shown2.length < vms2.length && `${grouped(shown2.length)} of ${plural(vms2.length, "VM")}` })
+  return /* @__PURE__ */ jsxs92(Fragment75, { children: [
+    /* @__PURE__ */ jsxs92("div", { class: "row wrap vm-toolbar", children: [
+      /* @__PURE__ */ jsx101(SearchBox, { label: "Search VMs", value: text, onChange: (value) => typeQuery("q", value) }),
+      /* @__PURE__ */ jsx101(Filter2, { name: "state", counts: index.states }),
+      /* @__PURE__ */ jsx101(Filter2, { name: "node", counts: index.nodes }),
+      /* @__PURE__ */ jsx101(Filter2, { name: "tag", counts: index.tags }),
+      /* @__PURE__ */ jsx101("span", { class: "muted small-text", role: "status", children: shown2.length < vms2.length && `${grouped(shown2.length)} of ${plural(vms2.length, "VM")}` })
     ] }),
-    /* @__PURE__ */ jsx99(Card, { flush: true, children: /* @__PURE__ */ jsx99(
+    /* @__PURE__ */ jsx101(Card, { flush: true, children: /* @__PURE__ */ jsx101(
       Table,
       {
         label: "Virtual machines",
         rows: shown2,
-        columns: COLUMNS19,
+        columns: COLUMNS20,
         rowKey: (vm) => vm.name,
         href: (vm) => url`/vms/${vm.name}`,
         sortBy: "Name",
         presorted: true,
         selection: can("Vms.Start", "any") ? { keys, onChange: setKeys } : void 0,
-        empty: /* @__PURE__ */ jsx99(
+        empty: /* @__PURE__ */ jsx101(
           Empty,
           {
             icon: SearchX3,
             title: "No VM matches",
-            action: /* @__PURE__ */ jsx99(Button, { onClick: () => navigate("/vms", { replace: true }), children: "Clear the filters" }),
+            action: /* @__PURE__ */ jsx101(Button, { onClick: () => navigate("/vms", { replace: true }), children: "Clear the filters" }),
             children: "The search covers names, IDs, nodes and tags."
           }
         )
       }
     ) }),
-    selected.length > 0 && /* @__PURE__ */ jsxs90("div", { class: "row wrap vm-selection", role: "group", "aria-label": "Selected VMs", children: [
-      /* @__PURE__ */ jsx99(Button, { variant: "ghost", small: true, icon: X4, label: "Clear the selection", onClick: () => setKeys(/* @__PURE__ */ new Set()) }),
-      /* @__PURE__ */ jsxs90("strong", { children: [
+    selected.length > 0 && /* @__PURE__ */ jsxs92("div", { class: "row wrap vm-selection", role: "group", "aria-label": "Selected VMs", children: [
+      /* @__PURE__ */ jsx101(Button, { variant: "ghost", small: true, icon: X4, label: "Clear the selection", onClick: () => setKeys(/* @__PURE__ */ new Set()) }),
+      /* @__PURE__ */ jsxs92("strong", { children: [
         grouped(selected.length),
         " selected"
       ] }),
-      /* @__PURE__ */ jsx99(ActionBar, { actions: bulkActions(selected), buttons: 3 })
+      /* @__PURE__ */ jsx101(ActionBar, { actions: bulkActions(selected), buttons: 3 })
     ] })
   ] });
 }
 function VmList() {
   const resource = useVms(USAGE_MS);
   const vms2 = resource.data?.vms ?? [];
-  const create = can("Vms.Create", "any") && /* @__PURE__ */ jsx99(Button, { variant: "primary", icon: Plus15, href: CREATE_PAGE, children: "Create VM" });
+  const create = can("Vms.Create", "any") && /* @__PURE__ */ jsx101(Button, { variant: "primary", icon: Plus15, href: CREATE_PAGE, children: "Create VM" });
   const running = vms2.filter((vm) => vm.phase === "started").length;
-  return /* @__PURE__ */ jsxs90(Fragment73, { children: [
-    /* @__PURE__ */ jsx99(
+  return /* @__PURE__ */ jsxs92(Fragment75, { children: [
+    /* @__PURE__ */ jsx101(
       PageHeader,
       {
         title: "Virtual machines",
@@ -9945,7 +10094,7 @@ function VmList() {
         children: vms2.length > 0 && create
       }
     ),
-    /* @__PURE__ */ jsx99(Loaded, { from: resource, children: ({ vms: vms3 }) => vms3.length > 0 ? /* @__PURE__ */ jsx99(Filtered, { all: vms3 }) : /* @__PURE__ */ jsx99(Card, { flush: true, children: /* @__PURE__ */ jsx99(Empty, { icon: Monitor4, title: "No VMs yet", action: create, children: create ? "Begin with a cloud image, an installer ISO, or a VM from another hypervisor." : "The VMs that you may see appear here." }) }) })
+    /* @__PURE__ */ jsx101(Loaded, { from: resource, children: ({ vms: vms3 }) => vms3.length > 0 ? /* @__PURE__ */ jsx101(Filtered, { all: vms3 }) : /* @__PURE__ */ jsx101(Card, { flush: true, children: /* @__PURE__ */ jsx101(Empty, { icon: Monitor4, title: "No VMs yet", action: create, children: create ? "Begin with a cloud image, an installer ISO, or a VM from another hypervisor." : "The VMs that you may see appear here." }) }) })
   ] });
 }
 
@@ -9955,7 +10104,7 @@ import { Compass as Compass2, ListChecks as ListChecks3 } from "./lib-lucide-a0a
 // src/screens/vms/display.tsx
 import { ClipboardPaste as ClipboardPaste2, Keyboard, Maximize } from "./lib-lucide-a0a83696.js";
 import { useEffect as useEffect19, useRef as useRef11, useState as useState23 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment74, jsx as jsx100, jsxs as jsxs91 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment76, jsx as jsx102, jsxs as jsxs93 } from "./lib-preact-3d10af82.js";
 var LABELS2 = { connecting: "Connecting\u2026", connected: "Connected", reconnecting: "Reconnecting\u2026" };
 var LAYOUTS2 = [{ value: "", label: "As in the VM's options" }, ...KEYBOARDS];
 var pasteText = (vm) => action({
@@ -9967,9 +10116,9 @@ var pasteText = (vm) => action({
   vm,
   description: "The text is typed on the VM's keyboard, with up to 4096 keys.",
   initial: { text: "", keyboard: "" },
-  form: (form) => /* @__PURE__ */ jsxs91(Fragment74, { children: [
-    /* @__PURE__ */ jsx100(TextField, { label: "Text", rows: 5, mono: true, required: true, ...form.bind("text") }),
-    /* @__PURE__ */ jsx100(SelectField, { label: "Keyboard layout of the guest", options: LAYOUTS2, ...form.bind("keyboard") })
+  form: (form) => /* @__PURE__ */ jsxs93(Fragment76, { children: [
+    /* @__PURE__ */ jsx102(TextField, { label: "Text", rows: 5, mono: true, required: true, ...form.bind("text") }),
+    /* @__PURE__ */ jsx102(SelectField, { label: "Keyboard layout of the guest", options: LAYOUTS2, ...form.bind("keyboard") })
   ] }),
   // The text may be a password.
   command: ({ keyboard }) => clusterctl("vm", "send-keys", vm.name, option("--keyboard", keyboard), "--text-file", "-"),
@@ -10007,64 +10156,64 @@ function Display({ vm }) {
     await (document.fullscreenElement ? document.exitFullscreen() : frame.current?.requestFullscreen());
     viewer?.focus();
   };
-  return /* @__PURE__ */ jsxs91("div", { ref: frame, class: "stack tight vm-console vm-display", children: [
-    /* @__PURE__ */ jsxs91("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsx100("span", { class: "grow nowrap vm-line", role: "status", children: /* @__PURE__ */ jsx100(
+  return /* @__PURE__ */ jsxs93("div", { ref: frame, class: "stack tight vm-console vm-display", children: [
+    /* @__PURE__ */ jsxs93("div", { class: "row wrap", children: [
+      /* @__PURE__ */ jsx102("span", { class: "grow nowrap vm-line", role: "status", children: /* @__PURE__ */ jsx102(
         Status,
         {
           state: connected2 ? "ok" : runs ? "starting" : "stopped",
           label: runs ? LABELS2[link] : "Not running"
         }
       ) }),
-      /* @__PURE__ */ jsx100(CheckField, { label: "Scale to fit", value: scaled, onChange: setScaled }),
-      connected2 && /* @__PURE__ */ jsx100(ActionButton, { action: pasteText(vm) }),
-      /* @__PURE__ */ jsx100(Button, { icon: Keyboard, disabled: !connected2, onClick: () => viewer?.pressCtrlAltDel(), children: "Ctrl-Alt-Del" }),
-      document.fullscreenEnabled && /* @__PURE__ */ jsx100(Button, { icon: Maximize, onClick: () => void toggleFullScreen(), children: "Full screen" })
+      /* @__PURE__ */ jsx102(CheckField, { label: "Scale to fit", value: scaled, onChange: setScaled }),
+      connected2 && /* @__PURE__ */ jsx102(ActionButton, { action: pasteText(vm) }),
+      /* @__PURE__ */ jsx102(Button, { icon: Keyboard, disabled: !connected2, onClick: () => viewer?.pressCtrlAltDel(), children: "Ctrl-Alt-Del" }),
+      document.fullscreenEnabled && /* @__PURE__ */ jsx102(Button, { icon: Maximize, onClick: () => void toggleFullScreen(), children: "Full screen" })
     ] }),
-    problem && /* @__PURE__ */ jsx100(Notice, { tone: "warn", children: problem }),
-    /* @__PURE__ */ jsxs91("div", { class: "vm-screen", children: [
-      /* @__PURE__ */ jsx100("div", { ref: host, role: "group", "aria-label": `Display of ${vm.name}` }),
-      !runs && /* @__PURE__ */ jsx100("p", { children: "The display connects when the VM runs." })
+    problem && /* @__PURE__ */ jsx102(Notice, { tone: "warn", children: problem }),
+    /* @__PURE__ */ jsxs93("div", { class: "vm-screen", children: [
+      /* @__PURE__ */ jsx102("div", { ref: host, role: "group", "aria-label": `Display of ${vm.name}` }),
+      !runs && /* @__PURE__ */ jsx102("p", { children: "The display connects when the VM runs." })
     ] }),
-    /* @__PURE__ */ jsxs91("p", { class: "hint wide-only", children: [
-      /* @__PURE__ */ jsx100("kbd", { children: "Ctrl-]" }),
+    /* @__PURE__ */ jsxs93("p", { class: "hint wide-only", children: [
+      /* @__PURE__ */ jsx102("kbd", { children: "Ctrl-]" }),
       " leaves the display. For your own VNC viewer: ",
-      /* @__PURE__ */ jsx100("code", { children: clusterctl("vm", "vnc", vm.name) })
+      /* @__PURE__ */ jsx102("code", { children: clusterctl("vm", "vnc", vm.name) })
     ] })
   ] });
 }
 var showsDisplay = (vm) => vm.display && !vm.template && can("Displays.ConnectDisplay", vm);
 function DisplayTab({ vm }) {
-  if (showsDisplay(vm)) return /* @__PURE__ */ jsx100(Display, { vm });
-  if (vm.display && !vm.template) return /* @__PURE__ */ jsx100(Empty, { title: "Your role does not allow this display" });
-  return /* @__PURE__ */ jsx100(Empty, { title: "This VM has no display", children: "A display needs the Q35 machine. See the Hardware tab." });
+  if (showsDisplay(vm)) return /* @__PURE__ */ jsx102(Display, { vm });
+  if (vm.display && !vm.template) return /* @__PURE__ */ jsx102(Empty, { title: "Your role does not allow this display" });
+  return /* @__PURE__ */ jsx102(Empty, { title: "This VM has no display", children: "A display needs the Q35 machine. See the Hardware tab." });
 }
 
 // src/screens/vms/document.tsx
-import { jsx as jsx101 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx103 } from "./lib-preact-3d10af82.js";
 function DocumentTab({ vm }) {
   const resource = useDocument2(vm.name);
   const path = documentPath(vm.name);
-  return /* @__PURE__ */ jsx101(
+  return /* @__PURE__ */ jsx103(
     Card,
     {
       title: path,
       description: resource.data && `Revision ${resource.data.revision}. Every setting of the VM is in this file.`,
-      actions: /* @__PURE__ */ jsx101(ActionBar, { actions: [editDocument(path, { needs: "Config.Commit", vm, pending: true })] }),
-      children: /* @__PURE__ */ jsx101(Loaded, { from: resource, children: ({ text }) => /* @__PURE__ */ jsx101("div", { class: "vm-document", children: /* @__PURE__ */ jsx101(CodeBlock, { text, copyLabel: "Copy document" }) }) })
+      actions: /* @__PURE__ */ jsx103(ActionBar, { actions: [editDocument(path, { needs: "Config.Commit", vm, pending: true })] }),
+      children: /* @__PURE__ */ jsx103(Loaded, { from: resource, children: ({ text }) => /* @__PURE__ */ jsx103("div", { class: "vm-document", children: /* @__PURE__ */ jsx103(CodeBlock, { text, copyLabel: "Copy document" }) }) })
     }
   );
 }
 
 // src/screens/vms/hardware/devices.tsx
 import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus16, Unplug } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment75, jsx as jsx102, jsxs as jsxs92 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment77, jsx as jsx104, jsxs as jsxs94 } from "./lib-preact-3d10af82.js";
 function editNic(subject, at, all) {
   const networks = all.map(({ name }) => name);
   const onOverlay = ({ network }) => all.some((it) => it.name === network && isOverlay(it));
   const nic = subject.spec.nics?.[at];
   const key = `nics[${at}]`;
-  return edit(subject, {
+  return edit2(subject, {
     ...nic ? { label: "Edit", title: `NIC ${at} of ${subject.vm.name}` } : { label: "Add NIC", title: `Add a NIC to ${subject.vm.name}`, submit: "Add", icon: Plus16 },
     when: networks.length > 0,
     initial: {
@@ -10078,8 +10227,8 @@ function editNic(subject, at, all) {
       trunks: nic?.trunks?.join(", ") ?? "",
       bandwidth: sizeText2(nic?.bandwidth)
     },
-    form: (form) => /* @__PURE__ */ jsxs92(Fragment75, { children: [
-      /* @__PURE__ */ jsx102(
+    form: (form) => /* @__PURE__ */ jsxs94(Fragment77, { children: [
+      /* @__PURE__ */ jsx104(
         SelectField,
         {
           label: "Network",
@@ -10088,19 +10237,19 @@ function editNic(subject, at, all) {
           onChange: (network) => form.set({ network, ip: "", ip6: "" })
         }
       ),
-      isPc(subject.spec) && /* @__PURE__ */ jsx102(SelectField, { label: "Model", options: MODELS, ...form.bind("model") }),
-      /* @__PURE__ */ jsxs92(Columns, { children: [
-        /* @__PURE__ */ jsx102(TextField, { label: "MAC address", placeholder: "Automatic", ...form.bind("mac") }),
-        /* @__PURE__ */ jsx102(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
+      isPc(subject.spec) && /* @__PURE__ */ jsx104(SelectField, { label: "Model", options: MODELS, ...form.bind("model") }),
+      /* @__PURE__ */ jsxs94(Columns, { children: [
+        /* @__PURE__ */ jsx104(TextField, { label: "MAC address", placeholder: "Automatic", ...form.bind("mac") }),
+        /* @__PURE__ */ jsx104(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
       ] }),
-      onOverlay(form.values) && /* @__PURE__ */ jsxs92(Columns, { children: [
-        /* @__PURE__ */ jsx102(TextField, { label: "IPv4 address", placeholder: "Automatic", ...form.bind("ip") }),
-        /* @__PURE__ */ jsx102(TextField, { label: "IPv6 address", placeholder: "Automatic", ...form.bind("ip6") })
+      onOverlay(form.values) && /* @__PURE__ */ jsxs94(Columns, { children: [
+        /* @__PURE__ */ jsx104(TextField, { label: "IPv4 address", placeholder: "Automatic", ...form.bind("ip") }),
+        /* @__PURE__ */ jsx104(TextField, { label: "IPv6 address", placeholder: "Automatic", ...form.bind("ip6") })
       ] }),
-      can("operator") && onOverlay(form.values) && /* @__PURE__ */ jsx102(CheckField, { label: "Drop spoofed packets", hint: "Turn this off for a router.", ...form.bind("guard") }),
-      can("operator") && !onOverlay(form.values) && /* @__PURE__ */ jsxs92(Columns, { children: [
-        /* @__PURE__ */ jsx102(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "The network's", ...form.bind("vlan") }),
-        /* @__PURE__ */ jsx102(TextField, { label: "Tagged VLANs", hint: "Such as 10, 20-29.", ...form.bind("trunks") })
+      can("operator") && onOverlay(form.values) && /* @__PURE__ */ jsx104(CheckField, { label: "Drop spoofed packets", hint: "Turn this off for a router.", ...form.bind("guard") }),
+      can("operator") && !onOverlay(form.values) && /* @__PURE__ */ jsxs94(Columns, { children: [
+        /* @__PURE__ */ jsx104(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "The network's", ...form.bind("vlan") }),
+        /* @__PURE__ */ jsx104(TextField, { label: "Tagged VLANs", hint: "Such as 10, 20-29.", ...form.bind("trunks") })
       ] })
     ] }),
     edits: (values) => ({
@@ -10118,7 +10267,7 @@ function editNic(subject, at, all) {
     })
   });
 }
-var unplug = (subject, key, what, confirm) => edit(subject, {
+var unplug = (subject, key, what, confirm) => edit2(subject, {
   label: "Remove",
   title: `Remove ${what} of ${subject.vm.name}`,
   submit: "Remove",
@@ -10139,8 +10288,8 @@ var settingsOf3 = (nic) => [
 function Nics({ subject }) {
   const networks = useNetworks().data?.networks ?? [];
   const rows = (subject.spec.nics ?? []).map((nic, at) => ({ ...nic, at }));
-  const columns4 = [
-    { title: "Network", cell: (nic) => /* @__PURE__ */ jsx102("span", { class: "name", children: nic.network }) },
+  const columns5 = [
+    { title: "Network", cell: (nic) => /* @__PURE__ */ jsx104("span", { class: "name", children: nic.network }) },
     {
       title: "MAC address",
       width: "20%",
@@ -10152,7 +10301,7 @@ function Nics({ subject }) {
       hideTitle: true,
       right: true,
       width: "56px",
-      cell: ({ at, network }) => /* @__PURE__ */ jsx102(
+      cell: ({ at, network }) => /* @__PURE__ */ jsx104(
         ActionMenu,
         {
           label: `Actions for NIC ${at}`,
@@ -10164,14 +10313,14 @@ function Nics({ subject }) {
       )
     }
   ];
-  return /* @__PURE__ */ jsx102(Card, { title: "Network interfaces", actions: /* @__PURE__ */ jsx102(ActionBar, { actions: [editNic(subject, rows.length, networks)] }), flush: true, children: /* @__PURE__ */ jsx102(
+  return /* @__PURE__ */ jsx104(Card, { title: "Network interfaces", actions: /* @__PURE__ */ jsx104(ActionBar, { actions: [editNic(subject, rows.length, networks)] }), flush: true, children: /* @__PURE__ */ jsx104(
     Table,
     {
       label: "Network interfaces",
       rows,
-      columns: columns4,
+      columns: columns5,
       rowKey: (nic) => String(nic.at),
-      empty: /* @__PURE__ */ jsxs92("p", { class: "vm-none", children: [
+      empty: /* @__PURE__ */ jsxs94("p", { class: "vm-none", children: [
         "The VM has no NIC",
         networks.length === 0 && ", and the cluster has no network",
         "."
@@ -10183,7 +10332,7 @@ var NO_DISC = "none";
 function DiscField(field) {
   const options3 = imageOptions(useImages(), "iso");
   const unlisted = field.value !== NO_DISC && !options3.some(({ value }) => value === field.value);
-  return /* @__PURE__ */ jsx102(
+  return /* @__PURE__ */ jsx104(
     SelectField,
     {
       label: "Disc",
@@ -10195,14 +10344,14 @@ function DiscField(field) {
 }
 function editDrive(subject, at) {
   const disc = subject.spec.cdroms?.[at];
-  return edit(subject, {
+  return edit2(subject, {
     ...disc ? { label: "Change disc", title: `Change the disc of ${subject.vm.name}`, icon: Disc33 } : { label: "Add drive", title: `Add a CD-ROM drive to ${subject.vm.name}`, submit: "Add", icon: Plus16 },
     initial: { disc: disc ?? NO_DISC },
-    form: (form) => /* @__PURE__ */ jsx102(DiscField, { ...form.bind("disc") }),
+    form: (form) => /* @__PURE__ */ jsx104(DiscField, { ...form.bind("disc") }),
     edits: (values) => ({ [`cdroms[${at}]`]: values.disc })
   });
 }
-var eject = (subject, at) => edit(subject, {
+var eject = (subject, at) => edit2(subject, {
   label: "Eject",
   title: `Eject the disc of ${subject.vm.name}`,
   submit: "Eject",
@@ -10214,12 +10363,12 @@ var eject = (subject, at) => edit(subject, {
 });
 function Drives({ subject }) {
   const discs = subject.spec.cdroms ?? [];
-  return /* @__PURE__ */ jsxs92(Card, { title: "CD-ROM drives", actions: /* @__PURE__ */ jsx102(ActionBar, { actions: [editDrive(subject, discs.length)] }), flush: true, children: [
-    discs.length === 0 && /* @__PURE__ */ jsx102("p", { class: "vm-none", children: "The VM has no CD-ROM drive." }),
-    discs.map((disc, at) => /* @__PURE__ */ jsxs92("div", { class: "row vm-drive", children: [
-      /* @__PURE__ */ jsx102(Disc33, { class: "muted" }),
-      /* @__PURE__ */ jsx102("span", { class: disc === NO_DISC ? "grow muted" : "grow name", children: disc === NO_DISC ? "No disc" : disc }),
-      /* @__PURE__ */ jsx102(
+  return /* @__PURE__ */ jsxs94(Card, { title: "CD-ROM drives", actions: /* @__PURE__ */ jsx104(ActionBar, { actions: [editDrive(subject, discs.length)] }), flush: true, children: [
+    discs.length === 0 && /* @__PURE__ */ jsx104("p", { class: "vm-none", children: "The VM has no CD-ROM drive." }),
+    discs.map((disc, at) => /* @__PURE__ */ jsxs94("div", { class: "row vm-drive", children: [
+      /* @__PURE__ */ jsx104(Disc33, { class: "muted" }),
+      /* @__PURE__ */ jsx104("span", { class: disc === NO_DISC ? "grow muted" : "grow name", children: disc === NO_DISC ? "No disc" : disc }),
+      /* @__PURE__ */ jsx104(
         ActionMenu,
         {
           label: `Actions for drive ${at}`,
@@ -10236,11 +10385,11 @@ function Drives({ subject }) {
 
 // src/screens/vms/hardware/disks.tsx
 import { ArrowRightLeft as ArrowRightLeft5, Maximize2, Plus as Plus17, Unplug as Unplug2 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment76, jsx as jsx103, jsxs as jsxs93 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment78, jsx as jsx105, jsxs as jsxs95 } from "./lib-preact-3d10af82.js";
 var poolOf = (disk) => disk?.image.split("/")[0];
 function PoolField2({ form, except }) {
   const pools = (usePools().data?.pools ?? []).filter(({ name }) => name !== except);
-  return /* @__PURE__ */ jsx103(
+  return /* @__PURE__ */ jsx105(
     SelectField,
     {
       label: "Pool",
@@ -10264,16 +10413,16 @@ var NEW_DISK = {
 function AddFields({ form, hasBuses }) {
   const isNew = form.values.source === NEW_DISK.source;
   const images = imageOptions(useImages(!isNew), "disk");
-  return /* @__PURE__ */ jsxs93(Fragment76, { children: [
-    /* @__PURE__ */ jsx103(Segmented, { label: "Source", options: [NEW_DISK.source, "Existing image"], ...form.bind("source") }),
-    isNew ? /* @__PURE__ */ jsxs93(Fragment76, { children: [
-      /* @__PURE__ */ jsx103(PoolField2, { form }),
-      /* @__PURE__ */ jsxs93(Columns, { children: [
-        /* @__PURE__ */ jsx103(SizeField, { label: "Size", required: true, ...form.bind("size") }),
-        /* @__PURE__ */ jsx103(TextField, { label: "Name", required: true, pattern: "[\\w.\\-]+", ...form.bind("name") })
+  return /* @__PURE__ */ jsxs95(Fragment78, { children: [
+    /* @__PURE__ */ jsx105(Segmented, { label: "Source", options: [NEW_DISK.source, "Existing image"], ...form.bind("source") }),
+    isNew ? /* @__PURE__ */ jsxs95(Fragment78, { children: [
+      /* @__PURE__ */ jsx105(PoolField2, { form }),
+      /* @__PURE__ */ jsxs95(Columns, { children: [
+        /* @__PURE__ */ jsx105(SizeField, { label: "Size", required: true, ...form.bind("size") }),
+        /* @__PURE__ */ jsx105(TextField, { label: "Name", required: true, pattern: "[\\w.\\-]+", ...form.bind("name") })
       ] })
-    ] }) : /* @__PURE__ */ jsxs93(Fragment76, { children: [
-      /* @__PURE__ */ jsx103(
+    ] }) : /* @__PURE__ */ jsxs95(Fragment78, { children: [
+      /* @__PURE__ */ jsx105(
         SelectField,
         {
           label: "Image",
@@ -10282,10 +10431,10 @@ function AddFields({ form, hasBuses }) {
           ...form.bind("image")
         }
       ),
-      /* @__PURE__ */ jsx103(CheckField, { label: "Read-only", hint: "Several VMs can share a read-only image.", ...form.bind("readonly") })
+      /* @__PURE__ */ jsx105(CheckField, { label: "Read-only", hint: "Several VMs can share a read-only image.", ...form.bind("readonly") })
     ] }),
-    /* @__PURE__ */ jsx103(SelectField, { label: "Format", options: ["raw", "qcow2"], ...form.bind("format") }),
-    hasBuses && /* @__PURE__ */ jsx103(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
+    /* @__PURE__ */ jsx105(SelectField, { label: "Format", options: ["raw", "qcow2"], ...form.bind("format") }),
+    hasBuses && /* @__PURE__ */ jsx105(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
   ] });
 }
 function add(subject, pool, taken) {
@@ -10294,13 +10443,13 @@ function add(subject, pool, taken) {
   let number = at;
   const name = () => `${vm.name}-disk${number}`;
   while (taken.some((image) => image.includes(`/${name()}.`))) number++;
-  return edit(subject, {
+  return edit2(subject, {
     label: "Add disk",
     title: `Add a disk to ${vm.name}`,
     submit: "Add",
     icon: Plus17,
     initial: { ...NEW_DISK, pool, name: name() },
-    form: (form) => /* @__PURE__ */ jsx103(AddFields, { form, hasBuses: isPc(spec) }),
+    form: (form) => /* @__PURE__ */ jsx105(AddFields, { form, hasBuses: isPc(spec) }),
     valid: (it) => it.source === NEW_DISK.source ? !!it.pool && !!it.name && parseSize(it.size) > 0 : !!it.image,
     edits: (values) => {
       const isNew = values.source === NEW_DISK.source;
@@ -10315,7 +10464,7 @@ function add(subject, pool, taken) {
     }
   });
 }
-var change2 = (subject, disk) => edit(subject, {
+var change2 = (subject, disk) => edit2(subject, {
   label: "Edit",
   title: `Settings of ${disk.image}`,
   initial: {
@@ -10325,12 +10474,12 @@ var change2 = (subject, disk) => edit(subject, {
     iops: disk.iops ?? NaN,
     bandwidth: sizeText2(disk.bandwidth)
   },
-  form: (form) => /* @__PURE__ */ jsxs93(Fragment76, { children: [
-    /* @__PURE__ */ jsxs93(Columns, { children: [
-      /* @__PURE__ */ jsx103(NumberField, { label: "Requests per second", min: 10, placeholder: "No limit", ...form.bind("iops") }),
-      /* @__PURE__ */ jsx103(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
+  form: (form) => /* @__PURE__ */ jsxs95(Fragment78, { children: [
+    /* @__PURE__ */ jsxs95(Columns, { children: [
+      /* @__PURE__ */ jsx105(NumberField, { label: "Requests per second", min: 10, placeholder: "No limit", ...form.bind("iops") }),
+      /* @__PURE__ */ jsx105(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
     ] }),
-    /* @__PURE__ */ jsx103(
+    /* @__PURE__ */ jsx105(
       SelectField,
       {
         label: "Write cache",
@@ -10339,8 +10488,8 @@ var change2 = (subject, disk) => edit(subject, {
         ...form.bind("cache")
       }
     ),
-    /* @__PURE__ */ jsx103(CheckField, { label: "Include in backups", ...form.bind("backup") }),
-    isPc(subject.spec) && /* @__PURE__ */ jsx103(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
+    /* @__PURE__ */ jsx105(CheckField, { label: "Include in backups", ...form.bind("backup") }),
+    isPc(subject.spec) && /* @__PURE__ */ jsx105(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
   ] }),
   edits: (values) => ({
     [`disks[${disk.at}].bus`]: values.bus,
@@ -10362,7 +10511,7 @@ var grow = ({ vm }, disk) => action({
   form: (form) => {
     const after = disk.sizeBytes + parseSize(form.values.more);
     const hint = after ? `From ${bytes(disk.sizeBytes)} to ${bytes(after)}.` : void 0;
-    return /* @__PURE__ */ jsx103(SizeField, { label: "Size to add", required: true, hint, ...form.bind("more") });
+    return /* @__PURE__ */ jsx105(SizeField, { label: "Size to add", required: true, hint, ...form.bind("more") });
   },
   command: ({ more }) => clusterctl("vm", "disk", "resize", vm.name, disk.image, `+${more}`),
   run: ({ more }) => post(vm.name, "resize-disk", { disk: disk.image, size_bytes: parseSize(more), relative: true })
@@ -10376,15 +10525,15 @@ var move = ({ vm }, disk) => action({
   vm,
   description: "The VM can keep running while its disk is copied.",
   initial: { pool: "", delete_source: false },
-  form: (form) => /* @__PURE__ */ jsxs93(Fragment76, { children: [
-    /* @__PURE__ */ jsx103(PoolField2, { form, except: poolOf(disk) }),
-    /* @__PURE__ */ jsx103(CheckField, { label: "Delete the old image afterwards", ...form.bind("delete_source") })
+  form: (form) => /* @__PURE__ */ jsxs95(Fragment78, { children: [
+    /* @__PURE__ */ jsx105(PoolField2, { form, except: poolOf(disk) }),
+    /* @__PURE__ */ jsx105(CheckField, { label: "Delete the old image afterwards", ...form.bind("delete_source") })
   ] }),
   command: ({ pool, delete_source }) => clusterctl("vm", "disk", "move", vm.name, disk.image, pool || "POOL", delete_source && "--delete-source"),
   run: (values) => post(vm.name, "move-disk", { disk: disk.image, ...values }),
   follow: true
 });
-var detach = (subject, disk) => edit(subject, {
+var detach = (subject, disk) => edit2(subject, {
   label: "Detach",
   title: `Detach ${disk.image}`,
   submit: "Detach",
@@ -10401,7 +10550,7 @@ var settingsOf4 = (disk) => [
   disk.iops && `${disk.iops} requests/s`,
   disk.bandwidth && rate(parseSize(disk.bandwidth))
 ].filter(Boolean);
-function Disks({ subject }) {
+function Disks2({ subject }) {
   const disks = subject.spec.disks ?? [];
   const images = useImages() ?? [];
   const pools = usePools().data?.pools;
@@ -10409,8 +10558,8 @@ function Disks({ subject }) {
     const image = disk.format === "qcow2" ? void 0 : images.find((it) => imageId(it) === disk.image);
     return { ...disk, at, sizeBytes: image?.size_bytes ?? parseSize(disk.size) };
   });
-  const columns4 = [
-    { title: "Image", wrap: true, cell: (disk) => /* @__PURE__ */ jsx103("span", { class: "name", children: disk.image }) },
+  const columns5 = [
+    { title: "Image", wrap: true, cell: (disk) => /* @__PURE__ */ jsx105("span", { class: "name", children: disk.image }) },
     { title: "Size", width: "20%", cell: (disk) => disk.sizeBytes ? bytes(disk.sizeBytes) : "\u2013" },
     { title: "Settings", width: "35%", wideOnly: true, cell: (disk) => settingsOf4(disk).join(", ") },
     {
@@ -10418,7 +10567,7 @@ function Disks({ subject }) {
       hideTitle: true,
       right: true,
       width: "56px",
-      cell: (disk) => /* @__PURE__ */ jsx103(
+      cell: (disk) => /* @__PURE__ */ jsx105(
         ActionMenu,
         {
           label: `Actions for ${disk.image}`,
@@ -10429,22 +10578,22 @@ function Disks({ subject }) {
   ];
   const taken = [...disks.map((disk) => disk.image), ...images.map(imageId)];
   const adding = add(subject, poolOf(disks[0]) ?? pools?.[0]?.name ?? "", taken);
-  return /* @__PURE__ */ jsx103(Card, { title: "Disks", actions: /* @__PURE__ */ jsx103(ActionBar, { actions: [adding] }), flush: true, children: /* @__PURE__ */ jsx103(
+  return /* @__PURE__ */ jsx105(Card, { title: "Disks", actions: /* @__PURE__ */ jsx105(ActionBar, { actions: [adding] }), flush: true, children: /* @__PURE__ */ jsx105(
     Table,
     {
       label: "Disks",
       rows,
-      columns: columns4,
+      columns: columns5,
       rowKey: (disk) => disk.image,
-      empty: /* @__PURE__ */ jsx103("p", { class: "vm-none", children: "The VM has no disk." })
+      empty: /* @__PURE__ */ jsx105("p", { class: "vm-none", children: "The VM has no disk." })
     }
   ) });
 }
 
 // src/screens/vms/hardware/tab.tsx
-import { jsx as jsx104, jsxs as jsxs94 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx106, jsxs as jsxs96 } from "./lib-preact-3d10af82.js";
 function Settings3(props) {
-  return /* @__PURE__ */ jsx104(Card, { title: props.title, actions: /* @__PURE__ */ jsx104(ActionBar, { actions: [props.edit] }), children: /* @__PURE__ */ jsx104(Facts, { items: props.items }) });
+  return /* @__PURE__ */ jsx106(Card, { title: props.title, actions: /* @__PURE__ */ jsx106(ActionBar, { actions: [props.edit] }), children: /* @__PURE__ */ jsx106(Facts, { items: props.items }) });
 }
 function cloudInitFacts({ spec: { cloud_init: init } }) {
   if (!init) return [["State", "Not set up"]];
@@ -10464,9 +10613,9 @@ function Cards({ subject }) {
   const { vm, spec } = subject;
   const { boot = {}, ha = {}, startup = {}, cpu = "baseline" } = spec;
   const limit = (most) => most ? `, up to ${most} with hot-plug` : "";
-  return /* @__PURE__ */ jsxs94("div", { class: "split", children: [
-    /* @__PURE__ */ jsxs94("div", { class: "stack", children: [
-      /* @__PURE__ */ jsx104(
+  return /* @__PURE__ */ jsxs96("div", { class: "split", children: [
+    /* @__PURE__ */ jsxs96("div", { class: "stack", children: [
+      /* @__PURE__ */ jsx106(
         Settings3,
         {
           title: "Processors and memory",
@@ -10479,29 +10628,29 @@ function Cards({ subject }) {
           ]
         }
       ),
-      /* @__PURE__ */ jsx104(Settings3, { title: "Machine", edit: editMachine(subject), items: machineFacts(spec) }),
-      /* @__PURE__ */ jsx104(Disks, { subject }),
-      /* @__PURE__ */ jsx104(Nics, { subject }),
-      /* @__PURE__ */ jsx104(Drives, { subject })
+      /* @__PURE__ */ jsx106(Settings3, { title: "Machine", edit: editMachine(subject), items: machineFacts(spec) }),
+      /* @__PURE__ */ jsx106(Disks2, { subject }),
+      /* @__PURE__ */ jsx106(Nics, { subject }),
+      /* @__PURE__ */ jsx106(Drives, { subject })
     ] }),
-    /* @__PURE__ */ jsxs94("div", { class: "stack", children: [
-      /* @__PURE__ */ jsx104(
+    /* @__PURE__ */ jsxs96("div", { class: "stack", children: [
+      /* @__PURE__ */ jsx106(
         Settings3,
         {
           title: "Options",
           edit: editOptions(subject),
           items: [
             ["Boots with", boot.kernel ?? boot.firmware ?? (boot.uefi ? "UEFI" : "BIOS")],
-            ["Command line", boot.cmdline && /* @__PURE__ */ jsx104("code", { children: boot.cmdline })],
+            ["Command line", boot.cmdline && /* @__PURE__ */ jsx106("code", { children: boot.cmdline })],
             ["At node boot", ON_BOOT.find(({ value }) => value === String(startup.on_boot ?? ""))?.label],
             ["Start order", startup.order],
             ["Keyboard layout", spec.keyboard && LAYOUTS.find(({ value }) => value === spec.keyboard)?.label],
             ["Protected", spec.protected ? "Yes" : "No"],
-            ["Tags", vm.tags.length > 0 ? /* @__PURE__ */ jsx104(Tags, { tags: vm.tags }) : "None"]
+            ["Tags", vm.tags.length > 0 ? /* @__PURE__ */ jsx106(Tags, { tags: vm.tags }) : "None"]
           ]
         }
       ),
-      /* @__PURE__ */ jsx104(
+      /* @__PURE__ */ jsx106(
         Settings3,
         {
           title: "High availability",
@@ -10515,37 +10664,37 @@ function Cards({ subject }) {
           ]
         }
       ),
-      /* @__PURE__ */ jsx104(Settings3, { title: "cloud-init", edit: editCloudInit(subject), items: cloudInitFacts(subject) })
+      /* @__PURE__ */ jsx106(Settings3, { title: "cloud-init", edit: editCloudInit(subject), items: cloudInitFacts(subject) })
     ] })
   ] });
 }
 function Hardware({ vm }) {
-  return /* @__PURE__ */ jsx104(Loaded, { from: useDocument2(vm.name), children: ({ value, revision }) => value && vm.phase !== "unreadable" ? /* @__PURE__ */ jsx104(Cards, { subject: { vm, spec: value, revision } }) : /* @__PURE__ */ jsx104(Notice, { tone: "danger", children: "The VM's document cannot be read. Repair it on the Document tab." }) });
+  return /* @__PURE__ */ jsx106(Loaded, { from: useDocument2(vm.name), children: ({ value, revision }) => value && vm.phase !== "unreadable" ? /* @__PURE__ */ jsx106(Cards, { subject: { vm, spec: value, revision } }) : /* @__PURE__ */ jsx106(Notice, { tone: "danger", children: "The VM's document cannot be read. Repair it on the Document tab." }) });
 }
 
 // src/screens/vms/pending.tsx
-import { Undo2 as Undo24 } from "./lib-lucide-a0a83696.js";
-import { jsx as jsx105 } from "./lib-preact-3d10af82.js";
+import { Undo2 as Undo25 } from "./lib-lucide-a0a83696.js";
+import { jsx as jsx107 } from "./lib-preact-3d10af82.js";
 var revert = (vm, key) => action({
   label: key ? "Revert" : "Revert all",
   title: `Revert ${key ?? "the pending changes"} of ${vm.name}`,
-  icon: Undo24,
+  icon: Undo25,
   needs: "Vms.RevertPending",
   vm,
   command: () => clusterctl("vm", "revert", vm.name, key),
   run: () => api.post(url`/vms/${vm.name}/revert`, { keys: key ? [key] : [] })
 });
-var shown = (value) => value ? /* @__PURE__ */ jsx105("code", { children: value }) : /* @__PURE__ */ jsx105("span", { class: "muted", children: "Not set" });
+var shown = (value) => value ? /* @__PURE__ */ jsx107("code", { children: value }) : /* @__PURE__ */ jsx107("span", { class: "muted", children: "Not set" });
 function PendingChanges({ vm }) {
   if (vm.pending.length === 0) return null;
-  return /* @__PURE__ */ jsx105(
+  return /* @__PURE__ */ jsx107(
     Card,
     {
       flush: true,
       title: "Pending changes",
       description: "They take effect at the VM's next start or reboot. The settings below include them.",
-      actions: /* @__PURE__ */ jsx105(ActionBar, { actions: [revert(vm)] }),
-      children: /* @__PURE__ */ jsx105(
+      actions: /* @__PURE__ */ jsx107(ActionBar, { actions: [revert(vm)] }),
+      children: /* @__PURE__ */ jsx107(
         Table,
         {
           label: "Pending changes",
@@ -10559,7 +10708,7 @@ function PendingChanges({ vm }) {
               title: "Actions",
               hideTitle: true,
               right: true,
-              cell: ({ key }) => /* @__PURE__ */ jsx105(ActionButton, { small: true, action: revert(vm, key) })
+              cell: ({ key }) => /* @__PURE__ */ jsx107(ActionButton, { small: true, action: revert(vm, key) })
             }
           ]
         }
@@ -10570,7 +10719,7 @@ function PendingChanges({ vm }) {
 
 // src/screens/vms/placement.tsx
 import { Eye, EyeOff } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment77, jsx as jsx106, jsxs as jsxs95 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment79, jsx as jsx108, jsxs as jsxs97 } from "./lib-preact-3d10af82.js";
 var MOBILITY = {
   live: "It can move while it runs",
   cold: "It has to be stopped to move",
@@ -10583,13 +10732,13 @@ function verdict(place, best) {
     place.together > 0 && `has ${plural(place.together, "VM")} to stay with`,
     place.apart > 0 && `has ${plural(place.apart, "VM")} to stay away from`
   ].filter(Boolean);
-  const other = place.denied ? /* @__PURE__ */ jsx106(Badge, { tone: "warn", children: "Excluded" }) : /* @__PURE__ */ jsx106(Badge, { children: best ? "Next choice" : "Possible" });
-  return /* @__PURE__ */ jsxs95("div", { class: "row wrap", children: [
-    place.here ? /* @__PURE__ */ jsx106(Badge, { tone: "ok", children: "Current node" }) : other,
-    /* @__PURE__ */ jsx106("span", { class: "muted", children: capitalize(notes.join("; ")) })
+  const other = place.denied ? /* @__PURE__ */ jsx108(Badge, { tone: "warn", children: "Excluded" }) : /* @__PURE__ */ jsx108(Badge, { children: best ? "Next choice" : "Possible" });
+  return /* @__PURE__ */ jsxs97("div", { class: "row wrap", children: [
+    place.here ? /* @__PURE__ */ jsx108(Badge, { tone: "ok", children: "Current node" }) : other,
+    /* @__PURE__ */ jsx108("span", { class: "muted", children: capitalize(notes.join("; ")) })
   ] });
 }
-function columns2(places) {
+function columns3(places) {
   const best = places.find((place) => !place.here && !place.denied);
   const load = [
     { title: "VMs", right: true, wideOnly: true, cell: (place) => place.vms },
@@ -10599,11 +10748,11 @@ function columns2(places) {
       title: "Memory reserved",
       width: "26%",
       wideOnly: true,
-      cell: ({ memory_bytes: used, memory_total_bytes: all }) => /* @__PURE__ */ jsx106(MemoryMeter, { used, all })
+      cell: ({ memory_bytes: used, memory_total_bytes: all }) => /* @__PURE__ */ jsx108(MemoryMeter, { used, all })
     }
   ];
   return [
-    { title: "Node", cell: (place) => /* @__PURE__ */ jsx106(NodeLink, { node: place.node }) },
+    { title: "Node", cell: (place) => /* @__PURE__ */ jsx108(NodeLink, { node: place.node }) },
     { title: "Verdict", wrap: true, cell: (place) => verdict(place, place === best) },
     ...places.some((place) => place.cpus_total > 0) ? load : []
   ];
@@ -10623,20 +10772,20 @@ function Outlook({ vm, why }) {
   const next = why.places.find((place) => !place.here && !place.denied)?.node;
   const ignoredBy = why.resource?.ignored_by;
   if (!why.ha)
-    return /* @__PURE__ */ jsx106(Notice, { tone: "neutral", children: "HA is off. If its node fails, the VM stays down until the node is back." });
-  if (ignoredBy) return /* @__PURE__ */ jsxs95(Notice, { tone: "warn", children: [
+    return /* @__PURE__ */ jsx108(Notice, { tone: "neutral", children: "HA is off. If its node fails, the VM stays down until the node is back." });
+  if (ignoredBy) return /* @__PURE__ */ jsxs97(Notice, { tone: "warn", children: [
     "HA ignores this VM, at the request of ",
     ignoredBy,
     "."
   ] });
   if (vm.phase !== "started") return null;
-  return next ? /* @__PURE__ */ jsxs95(Notice, { tone: "ok", children: [
+  return next ? /* @__PURE__ */ jsxs97(Notice, { tone: "ok", children: [
     "If ",
     vm.node,
     " fails, the best node for a restart is now ",
     next,
     "."
-  ] }) : /* @__PURE__ */ jsxs95(Notice, { tone: "warn", children: [
+  ] }) : /* @__PURE__ */ jsxs97(Notice, { tone: "warn", children: [
     "If ",
     vm.node,
     " fails, no other node can take this VM."
@@ -10645,25 +10794,25 @@ function Outlook({ vm, why }) {
 function Placement({ vm }) {
   const stored2 = useDocument2(vm.name).data;
   const settings = stored2?.value ? [editHa({ vm, spec: stored2.value, revision: stored2.revision }, "Settings")] : [];
-  return /* @__PURE__ */ jsx106(Loaded, { from: useResource(url`/vms/${vm.name}/explain`, { everyMs: 1e4 }), children: (why) => /* @__PURE__ */ jsxs95(Fragment77, { children: [
-    /* @__PURE__ */ jsx106(Outlook, { vm, why }),
-    /* @__PURE__ */ jsx106(Card, { title: "Where it can run", description: "The best nodes come first.", flush: true, children: /* @__PURE__ */ jsx106(Table, { label: "Nodes", rows: why.places, columns: columns2(why.places), rowKey: (place) => place.node }) }),
-    /* @__PURE__ */ jsxs95("div", { class: "split", children: [
-      /* @__PURE__ */ jsx106(Card, { title: "What happened, and why", flush: true, children: /* @__PURE__ */ jsx106(EventList, { events: why.events }) }),
-      /* @__PURE__ */ jsxs95(
+  return /* @__PURE__ */ jsx108(Loaded, { from: useResource(url`/vms/${vm.name}/explain`, { everyMs: 1e4 }), children: (why) => /* @__PURE__ */ jsxs97(Fragment79, { children: [
+    /* @__PURE__ */ jsx108(Outlook, { vm, why }),
+    /* @__PURE__ */ jsx108(Card, { title: "Where it can run", description: "The best nodes come first.", flush: true, children: /* @__PURE__ */ jsx108(Table, { label: "Nodes", rows: why.places, columns: columns3(why.places), rowKey: (place) => place.node }) }),
+    /* @__PURE__ */ jsxs97("div", { class: "split", children: [
+      /* @__PURE__ */ jsx108(Card, { title: "What happened, and why", flush: true, children: /* @__PURE__ */ jsx108(EventList, { events: why.events }) }),
+      /* @__PURE__ */ jsxs97(
         Card,
         {
           title: "Placement",
-          actions: /* @__PURE__ */ jsx106(ActionBar, { actions: [...settings, attention(vm, !!why.resource?.ignored_by)] }),
+          actions: /* @__PURE__ */ jsx108(ActionBar, { actions: [...settings, attention(vm, !!why.resource?.ignored_by)] }),
           children: [
-            /* @__PURE__ */ jsx106(
+            /* @__PURE__ */ jsx108(
               Facts,
               {
                 items: [
                   ["Should be", capitalize(why.resource?.requested ?? "")],
                   ["Reason", why.resource?.reason],
                   ["Mobility", MOBILITY[why.mobility] ?? why.mobility],
-                  ["Rules", why.rules.length > 0 ? /* @__PURE__ */ jsx106(Lines, { lines: why.rules }) : "None"],
+                  ["Rules", why.rules.length > 0 ? /* @__PURE__ */ jsx108(Lines, { lines: why.rules }) : "None"],
                   ["Returns to", why.home],
                   ["Priority", why.ha && why.priority],
                   ["Starts after", why.after.join(", ")],
@@ -10672,11 +10821,11 @@ function Placement({ vm }) {
                     why.ha && `${why.max_restarts} here, then on ${plural(why.max_relocations, "other node")}`
                   ],
                   ["Failed starts", why.start_failures > 0 && why.start_failures],
-                  ["Next try", why.retry_at_unix_ms && /* @__PURE__ */ jsx106(Time, { unixMs: why.retry_at_unix_ms })]
+                  ["Next try", why.retry_at_unix_ms && /* @__PURE__ */ jsx108(Time, { unixMs: why.retry_at_unix_ms })]
                 ]
               }
             ),
-            /* @__PURE__ */ jsx106(Command, { text: clusterctl("ha", "explain", vm.name) })
+            /* @__PURE__ */ jsx108(Command, { text: clusterctl("ha", "explain", vm.name) })
           ]
         }
       )
@@ -10685,8 +10834,8 @@ function Placement({ vm }) {
 }
 
 // src/screens/vms/snapshots.tsx
-import { Camera, Clock, Trash2 as Trash219, Undo2 as Undo25 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment78, jsx as jsx107, jsxs as jsxs96 } from "./lib-preact-3d10af82.js";
+import { Camera, Clock, Trash2 as Trash219, Undo2 as Undo26 } from "./lib-lucide-a0a83696.js";
+import { Fragment as Fragment80, jsx as jsx109, jsxs as jsxs98 } from "./lib-preact-3d10af82.js";
 var take = (vm) => action({
   label: "Take snapshot",
   title: `Take a snapshot of ${vm.name}`,
@@ -10694,10 +10843,10 @@ var take = (vm) => action({
   needs: "Vms.CreateSnapshot",
   vm,
   initial: { snapshot: "", description: "", memory: false },
-  form: (form) => /* @__PURE__ */ jsxs96(Fragment78, { children: [
-    /* @__PURE__ */ jsx107(TextField, { label: "Name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("snapshot") }),
-    /* @__PURE__ */ jsx107(TextField, { label: "Description", rows: 2, ...form.bind("description") }),
-    vm.phase === "started" && /* @__PURE__ */ jsx107(
+  form: (form) => /* @__PURE__ */ jsxs98(Fragment80, { children: [
+    /* @__PURE__ */ jsx109(TextField, { label: "Name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("snapshot") }),
+    /* @__PURE__ */ jsx109(TextField, { label: "Description", rows: 2, ...form.bind("description") }),
+    vm.phase === "started" && /* @__PURE__ */ jsx109(
       CheckField,
       {
         label: "Include memory",
@@ -10714,7 +10863,7 @@ var take = (vm) => action({
 });
 function schedule(subject) {
   const stored2 = subject.spec.snapshots;
-  return edit(subject, {
+  return edit2(subject, {
     label: "Schedule",
     title: `Schedule snapshots of ${subject.vm.name}`,
     icon: Clock,
@@ -10726,13 +10875,13 @@ function schedule(subject) {
       keep_weekly: stored2?.keep_weekly ?? NaN,
       keep_monthly: stored2?.keep_monthly ?? NaN
     },
-    form: (form) => /* @__PURE__ */ jsxs96(Fragment78, { children: [
-      /* @__PURE__ */ jsx107(TextField, { label: "When", hint: "Such as hourly or 02:30. Empty: never.", ...form.bind("schedule") }),
-      /* @__PURE__ */ jsx107(TextField, { label: "Time zone", placeholder: "UTC", ...form.bind("timezone") }),
-      /* @__PURE__ */ jsx107(NumberField, { label: "Keep newest", min: 1, max: 64, placeholder: "7", ...form.bind("keep") }),
-      /* @__PURE__ */ jsx107(NumberField, { label: "Keep daily", min: 0, max: 64, placeholder: "0", ...form.bind("keep_daily") }),
-      /* @__PURE__ */ jsx107(NumberField, { label: "Keep weekly", min: 0, max: 64, placeholder: "0", ...form.bind("keep_weekly") }),
-      /* @__PURE__ */ jsx107(NumberField, { label: "Keep monthly", min: 0, max: 64, placeholder: "0", ...form.bind("keep_monthly") })
+    form: (form) => /* @__PURE__ */ jsxs98(Fragment80, { children: [
+      /* @__PURE__ */ jsx109(TextField, { label: "When", hint: "Such as hourly or 02:30. Empty: never.", ...form.bind("schedule") }),
+      /* @__PURE__ */ jsx109(TextField, { label: "Time zone", placeholder: "UTC", ...form.bind("timezone") }),
+      /* @__PURE__ */ jsx109(NumberField, { label: "Keep newest", min: 1, max: 64, placeholder: "7", ...form.bind("keep") }),
+      /* @__PURE__ */ jsx109(NumberField, { label: "Keep daily", min: 0, max: 64, placeholder: "0", ...form.bind("keep_daily") }),
+      /* @__PURE__ */ jsx109(NumberField, { label: "Keep weekly", min: 0, max: 64, placeholder: "0", ...form.bind("keep_weekly") }),
+      /* @__PURE__ */ jsx109(NumberField, { label: "Keep monthly", min: 0, max: 64, placeholder: "0", ...form.bind("keep_monthly") })
     ] }),
     edits: (values) => {
       if (!values.schedule) return { snapshots: void 0 };
@@ -10745,16 +10894,16 @@ function restore2(vm, { name, complete, unattributed, restores, leaves, memory_b
   const restoring = action({
     label: "Restore",
     title: `Restore ${vm.name} to ${name}`,
-    icon: Undo25,
+    icon: Undo26,
     needs: "Vms.RestoreSnapshot",
     vm,
     when: complete && !unattributed,
     confirm: `Everything that was written to the disks since ${dateTime(taken_unix_ms)} is lost.`,
     initial: { hardware: true, memory: true },
-    form: (form) => /* @__PURE__ */ jsxs96(Fragment78, { children: [
-      restores.length > 0 && /* @__PURE__ */ jsx107(CheckField, { label: "Restore the hardware settings", hint: restores.join(", "), ...form.bind("hardware") }),
-      memory_bytes > 0 && form.values.hardware && /* @__PURE__ */ jsx107(CheckField, { label: "Resume from the saved memory at the next start", ...form.bind("memory") }),
-      /* @__PURE__ */ jsxs96(Notice, { children: [
+    form: (form) => /* @__PURE__ */ jsxs98(Fragment80, { children: [
+      restores.length > 0 && /* @__PURE__ */ jsx109(CheckField, { label: "Restore the hardware settings", hint: restores.join(", "), ...form.bind("hardware") }),
+      memory_bytes > 0 && form.values.hardware && /* @__PURE__ */ jsx109(CheckField, { label: "Resume from the saved memory at the next start", ...form.bind("memory") }),
+      /* @__PURE__ */ jsxs98(Notice, { children: [
         "Attached disks and networks, tags, grants, firewall rules, cloud-init data and HA settings do not change.",
         leaves.length > 0 && ` These settings will still differ from the snapshot: ${leaves.join(", ")}.`
       ] })
@@ -10778,7 +10927,7 @@ var discard2 = (vm, { name }) => action({
   run: () => api.delete(url`/vms/${vm.name}/snapshots/${name}`)
 });
 function contents({ complete, running, frozen, memory_bytes }) {
-  if (!complete) return /* @__PURE__ */ jsx107(Badge, { tone: "warn", children: "Incomplete" });
+  if (!complete) return /* @__PURE__ */ jsx109(Badge, { tone: "warn", children: "Incomplete" });
   if (memory_bytes > 0) return "Disks and memory";
   return !running ? "Disks of the stopped VM" : frozen ? "Disks, flushed by the guest" : "Disks, as after a power cut";
 }
@@ -10795,18 +10944,18 @@ function tree(snapshots) {
   const names = new Set(snapshots.map((it) => it.name));
   return snapshots.filter((it) => !names.has(it.parent)).flatMap((it) => visit(it, "", ""));
 }
-var columns3 = (vm) => [
+var columns4 = (vm) => [
   {
     title: "Snapshot",
     wrap: true,
-    cell: (it) => /* @__PURE__ */ jsxs96(Fragment78, { children: [
-      /* @__PURE__ */ jsxs96("div", { class: "name", title: it.parent && `Descends from ${it.parent}`, children: [
-        /* @__PURE__ */ jsx107("span", { class: "mono muted vm-notes", "aria-hidden": "true", children: it.lines }),
+    cell: (it) => /* @__PURE__ */ jsxs98(Fragment80, { children: [
+      /* @__PURE__ */ jsxs98("div", { class: "name", title: it.parent && `Descends from ${it.parent}`, children: [
+        /* @__PURE__ */ jsx109("span", { class: "mono muted vm-notes", "aria-hidden": "true", children: it.lines }),
         it.name,
         " ",
-        it.unattributed ? /* @__PURE__ */ jsx107(Badge, { tone: "warn", children: "Unattributed" }) : it.current && /* @__PURE__ */ jsx107(Badge, { children: "Current" })
+        it.unattributed ? /* @__PURE__ */ jsx109(Badge, { tone: "warn", children: "Unattributed" }) : it.current && /* @__PURE__ */ jsx109(Badge, { children: "Current" })
       ] }),
-      /* @__PURE__ */ jsx107("div", { class: "muted vm-notes", children: it.description })
+      /* @__PURE__ */ jsx109("div", { class: "muted vm-notes", children: it.description })
     ] })
   },
   { title: "Contents", wideOnly: true, cell: contents },
@@ -10817,13 +10966,13 @@ var columns3 = (vm) => [
     cell: (it) => bytes(it.memory_bytes + sum(it.disks, (disk) => disk.size_bytes))
   },
   { title: "By", wideOnly: true, cell: (it) => it.by },
-  { title: "Taken", cell: (it) => /* @__PURE__ */ jsx107(Time, { unixMs: it.taken_unix_ms }) },
+  { title: "Taken", cell: (it) => /* @__PURE__ */ jsx109(Time, { unixMs: it.taken_unix_ms }) },
   {
     title: "Actions",
     hideTitle: true,
     right: true,
     width: "56px",
-    cell: (it) => /* @__PURE__ */ jsx107(ActionMenu, { label: `Actions for ${it.name}`, actions: [restore2(vm, it), discard2(vm, it)] })
+    cell: (it) => /* @__PURE__ */ jsx109(ActionMenu, { label: `Actions for ${it.name}`, actions: [restore2(vm, it), discard2(vm, it)] })
   }
 ];
 function Snapshots({ vm }) {
@@ -10832,21 +10981,21 @@ function Snapshots({ vm }) {
     spec?.snapshots && `Scheduled: ${spec.snapshots.schedule}.`,
     !isStopped(vm) && "To restore a snapshot, shut the VM down first."
   ];
-  return /* @__PURE__ */ jsx107(
+  return /* @__PURE__ */ jsx109(
     Card,
     {
       title: "Snapshots",
       description: notes.filter(Boolean).join(" "),
-      actions: /* @__PURE__ */ jsx107(ActionBar, { actions: [take(vm), ...spec ? [schedule({ vm, spec, revision })] : []] }),
+      actions: /* @__PURE__ */ jsx109(ActionBar, { actions: [take(vm), ...spec ? [schedule({ vm, spec, revision })] : []] }),
       flush: true,
-      children: /* @__PURE__ */ jsx107(Loaded, { from: useResource(url`/vms/${vm.name}/snapshots`), children: ({ snapshots }) => /* @__PURE__ */ jsx107(
+      children: /* @__PURE__ */ jsx109(Loaded, { from: useResource(url`/vms/${vm.name}/snapshots`), children: ({ snapshots }) => /* @__PURE__ */ jsx109(
         Table,
         {
           label: "Snapshots",
           rows: tree(snapshots),
-          columns: columns3(vm),
+          columns: columns4(vm),
           rowKey: (it) => it.name,
-          empty: /* @__PURE__ */ jsx107(Empty, { icon: Camera, title: "No snapshots", children: "A snapshot keeps the VM's disks and hardware settings, so that you can go back after a risky change." })
+          empty: /* @__PURE__ */ jsx109(Empty, { icon: Camera, title: "No snapshots", children: "A snapshot keeps the VM's disks and hardware settings, so that you can go back after a risky change." })
         }
       ) })
     }
@@ -10854,20 +11003,20 @@ function Snapshots({ vm }) {
 }
 
 // src/screens/vms/summary.tsx
-import { Cpu as Cpu3, HardDrive as HardDrive4, MemoryStick as MemoryStick3, Network as Network2 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment79, jsx as jsx108, jsxs as jsxs97 } from "./lib-preact-3d10af82.js";
+import { Cpu as Cpu3, HardDrive as HardDrive5, MemoryStick as MemoryStick3, Network as Network3 } from "./lib-lucide-a0a83696.js";
+import { Fragment as Fragment81, jsx as jsx110, jsxs as jsxs99 } from "./lib-preact-3d10af82.js";
 function Current({ vm: { usage, cpus, memory_bytes } }) {
   if (!usage) return null;
-  return /* @__PURE__ */ jsxs97("div", { class: "grid small", children: [
-    /* @__PURE__ */ jsx108(Stat, { label: "CPU", icon: Cpu3, value: percent(usage.cpu_milli, 1e3 * cpus), unit: `of ${plural(cpus, "vCPU")}`, children: /* @__PURE__ */ jsx108(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" }) }),
-    /* @__PURE__ */ jsx108(Stat, { label: "Memory", icon: MemoryStick3, value: bytes(usage.memory_used_bytes), unit: `of ${bytes(memory_bytes)}`, children: /* @__PURE__ */ jsx108(Meter, { label: "Memory", value: usage.memory_used_bytes, max: memory_bytes, text: "" }) }),
-    /* @__PURE__ */ jsx108(Stat, { label: "Disk", icon: HardDrive4, value: rate(usage.disk_read_bytes_s + usage.disk_written_bytes_s), children: /* @__PURE__ */ jsxs97("span", { class: "hint", children: [
+  return /* @__PURE__ */ jsxs99("div", { class: "grid small", children: [
+    /* @__PURE__ */ jsx110(Stat, { label: "CPU", icon: Cpu3, value: percent(usage.cpu_milli, 1e3 * cpus), unit: `of ${plural(cpus, "vCPU")}`, children: /* @__PURE__ */ jsx110(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" }) }),
+    /* @__PURE__ */ jsx110(Stat, { label: "Memory", icon: MemoryStick3, value: bytes(usage.memory_used_bytes), unit: `of ${bytes(memory_bytes)}`, children: /* @__PURE__ */ jsx110(Meter, { label: "Memory", value: usage.memory_used_bytes, max: memory_bytes, text: "" }) }),
+    /* @__PURE__ */ jsx110(Stat, { label: "Disk", icon: HardDrive5, value: rate(usage.disk_read_bytes_s + usage.disk_written_bytes_s), children: /* @__PURE__ */ jsxs99("span", { class: "hint", children: [
       bytes(usage.disk_read_bytes),
       " read, ",
       bytes(usage.disk_written_bytes),
       " written"
     ] }) }),
-    /* @__PURE__ */ jsx108(Stat, { label: "Network", icon: Network2, value: rate(usage.network_received_bytes_s + usage.network_sent_bytes_s), children: /* @__PURE__ */ jsxs97("span", { class: "hint", children: [
+    /* @__PURE__ */ jsx110(Stat, { label: "Network", icon: Network3, value: rate(usage.network_received_bytes_s + usage.network_sent_bytes_s), children: /* @__PURE__ */ jsxs99("span", { class: "hint", children: [
       bytes(usage.network_received_bytes),
       " in, ",
       bytes(usage.network_sent_bytes),
@@ -10882,27 +11031,27 @@ function agentOf({ guest_agent: agent }) {
 }
 var addressesOf2 = ({ nics, guest_agent: agent }) => [.../* @__PURE__ */ new Set([...nics.flatMap(({ ip, ip6 }) => [ip, ip6]), ...agent?.addresses ?? []])].filter(Boolean);
 function Summary2({ vm }) {
-  const tags = vm.tags.map((tag) => /* @__PURE__ */ jsx108("a", { class: "tag", href: url`/vms?tag=${tag}`, children: tag }, tag));
-  const events2 = /* @__PURE__ */ jsx108(Card, { title: "Recent events", flush: true, children: /* @__PURE__ */ jsx108(EventList, { events: vm.events.slice(-6) }) });
-  return /* @__PURE__ */ jsxs97(Fragment79, { children: [
-    /* @__PURE__ */ jsx108(Current, { vm }),
-    /* @__PURE__ */ jsxs97("div", { class: "split", children: [
-      /* @__PURE__ */ jsxs97("div", { class: "stack", children: [
-        vm.description && /* @__PURE__ */ jsx108(Card, { title: "Notes", children: /* @__PURE__ */ jsx108("p", { class: "vm-notes", children: vm.description }) }),
-        vm.template ? /* @__PURE__ */ jsx108(Card, { title: "Template", children: /* @__PURE__ */ jsx108("p", { class: "muted", children: "A template never runs. Each clone of it is a new VM with its own copy of the disks." }) }) : /* @__PURE__ */ jsx108(UsageGraphs, { path: url`/vms/${vm.name}/usage`, cpus: vm.cpus, memoryBytes: vm.memory_bytes }),
+  const tags = vm.tags.map((tag) => /* @__PURE__ */ jsx110("a", { class: "tag", href: url`/vms?tag=${tag}`, children: tag }, tag));
+  const events2 = /* @__PURE__ */ jsx110(Card, { title: "Recent events", flush: true, children: /* @__PURE__ */ jsx110(EventList, { events: vm.events.slice(-6) }) });
+  return /* @__PURE__ */ jsxs99(Fragment81, { children: [
+    /* @__PURE__ */ jsx110(Current, { vm }),
+    /* @__PURE__ */ jsxs99("div", { class: "split", children: [
+      /* @__PURE__ */ jsxs99("div", { class: "stack", children: [
+        vm.description && /* @__PURE__ */ jsx110(Card, { title: "Notes", children: /* @__PURE__ */ jsx110("p", { class: "vm-notes", children: vm.description }) }),
+        vm.template ? /* @__PURE__ */ jsx110(Card, { title: "Template", children: /* @__PURE__ */ jsx110("p", { class: "muted", children: "A template never runs. Each clone of it is a new VM with its own copy of the disks." }) }) : /* @__PURE__ */ jsx110(UsageGraphs, { path: url`/vms/${vm.name}/usage`, cpus: vm.cpus, memoryBytes: vm.memory_bytes }),
         !vm.usage && events2
       ] }),
-      /* @__PURE__ */ jsxs97("div", { class: "stack", children: [
-        /* @__PURE__ */ jsx108(Card, { title: "Details", children: /* @__PURE__ */ jsx108(
+      /* @__PURE__ */ jsxs99("div", { class: "stack", children: [
+        /* @__PURE__ */ jsx110(Card, { title: "Details", children: /* @__PURE__ */ jsx110(
           Facts,
           {
             items: [
-              ["Node", vm.node && /* @__PURE__ */ jsx108(NodeLink, { node: vm.node })],
+              ["Node", vm.node && /* @__PURE__ */ jsx110(NodeLink, { node: vm.node })],
               ["Status", vm.message],
               ["Uptime", vm.usage && duration(1e3 * Math.max(1, vm.usage.uptime_s))],
               ["Size", `${plural(vm.cpus, "vCPU")}, ${bytes(vm.memory_bytes)}`],
               ["ID", vm.vmid],
-              ["Tags", tags.length > 0 && /* @__PURE__ */ jsx108("span", { class: "row wrap", children: tags })],
+              ["Tags", tags.length > 0 && /* @__PURE__ */ jsx110("span", { class: "row wrap", children: tags })],
               ["HA", vm.ha ? "Restarts on another node if its node fails" : "Off"],
               ["Guest agent", agentOf(vm)],
               ["Addresses", addressesOf2(vm).join(", ")],
@@ -10917,21 +11066,21 @@ function Summary2({ vm }) {
 }
 
 // src/screens/vms/page.tsx
-import { Fragment as Fragment80, jsx as jsx109, jsxs as jsxs98 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment82, jsx as jsx111, jsxs as jsxs100 } from "./lib-preact-3d10af82.js";
 var tasksOf = (vm, tasks = []) => tasks.filter((task) => /^(vm\.|backup\.(create|restore|verify)$)/.test(task.kind) && task.subject === vm.name);
 function Tasks({ vm }) {
-  return /* @__PURE__ */ jsx109(Card, { flush: true, children: /* @__PURE__ */ jsx109(Loaded, { from: useTasks(1e3), children: ({ tasks }) => tasksOf(vm, tasks).length > 0 ? /* @__PURE__ */ jsx109(TaskTable, { tasks: tasksOf(vm, tasks) }) : /* @__PURE__ */ jsx109(Empty, { icon: ListChecks3, title: "No recent tasks", children: "Starts, migrations and snapshots of this VM appear here with their logs." }) }) });
+  return /* @__PURE__ */ jsx111(Card, { flush: true, children: /* @__PURE__ */ jsx111(Loaded, { from: useTasks(1e3), children: ({ tasks }) => tasksOf(vm, tasks).length > 0 ? /* @__PURE__ */ jsx111(TaskTable, { tasks: tasksOf(vm, tasks) }) : /* @__PURE__ */ jsx111(Empty, { icon: ListChecks3, title: "No recent tasks", children: "Starts, migrations and snapshots of this VM appear here with their logs." }) }) });
 }
 function RunningTask({ id }) {
   const task = useResource(url`/tasks/${id}`, { everyMs: 1e3 }).data;
   if (task?.state !== "running" || !task.progress?.total) return null;
-  return /* @__PURE__ */ jsxs98(Notice, { title: taskTitle(task), children: [
-    /* @__PURE__ */ jsxs98("p", { children: [
+  return /* @__PURE__ */ jsxs100(Notice, { title: taskTitle(task), children: [
+    /* @__PURE__ */ jsxs100("p", { children: [
       capitalize(task.progress.text),
       " \xB7 ",
-      /* @__PURE__ */ jsx109("a", { href: url`/tasks/${id}`, children: "View task" })
+      /* @__PURE__ */ jsx111("a", { href: url`/tasks/${id}`, children: "View task" })
     ] }),
-    /* @__PURE__ */ jsx109(Progress, { label: taskTitle(task), done: task.progress.done, total: task.progress.total })
+    /* @__PURE__ */ jsx111(Progress, { label: taskTitle(task), done: task.progress.done, total: task.progress.total })
   ] });
 }
 var TABS4 = [
@@ -10939,11 +11088,11 @@ var TABS4 = [
   { id: "display", label: "Display", Content: DisplayTab },
   { id: "console", label: "Console", Content: ConsoleTab },
   { id: "hardware", label: "Hardware", Content: Hardware },
-  { id: "firewall", label: "Firewall", Content: ({ vm }) => /* @__PURE__ */ jsx109(FirewallTab, { id: `vm/${vm.name}`, vm }) },
+  { id: "firewall", label: "Firewall", Content: ({ vm }) => /* @__PURE__ */ jsx111(FirewallTab, { id: `vm/${vm.name}`, vm }) },
   { id: "snapshots", label: "Snapshots", Content: Snapshots },
   { id: "backups", label: "Backups", Content: VmBackups },
   { id: "ha", label: "High availability", Content: Placement },
-  { id: "history", label: "History", Content: ({ vm }) => /* @__PURE__ */ jsx109(Changes, { path: documentPath(vm.name), exact: true, vm }) },
+  { id: "history", label: "History", Content: ({ vm }) => /* @__PURE__ */ jsx111(Changes, { path: documentPath(vm.name), exact: true, vm }) },
   { id: "document", label: "Document", Content: DocumentTab },
   { id: "tasks", label: "Tasks", Content: Tasks }
 ];
@@ -10954,51 +11103,51 @@ function Body2({ vm, name, tab }) {
     ({ id }) => id === "display" ? showsDisplay(vm) : !vm.template || !["console", "ha"].includes(id)
   ).filter(({ id }) => id !== "backups" || can("Backups.List", vm));
   const tone = toneOf(vm.phase);
-  return /* @__PURE__ */ jsxs98(Fragment80, { children: [
-    /* @__PURE__ */ jsx109(Tabs, { current: tab, tabs: tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) })) }),
-    vm.isolated && /* @__PURE__ */ jsx109(Notice, { tone: "warn", children: "Paused because its node lost contact with the cluster. It resumes by itself, unless it has failed over." }),
-    vm.guest_crash && /* @__PURE__ */ jsxs98(Notice, { tone: "danger", children: [
+  return /* @__PURE__ */ jsxs100(Fragment82, { children: [
+    /* @__PURE__ */ jsx111(Tabs, { current: tab, tabs: tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) })) }),
+    vm.isolated && /* @__PURE__ */ jsx111(Notice, { tone: "warn", children: "Paused because its node lost contact with the cluster. It resumes by itself, unless it has failed over." }),
+    vm.guest_crash && /* @__PURE__ */ jsxs100(Notice, { tone: "danger", children: [
       "The guest crashed and has not rebooted: ",
       vm.guest_crash
     ] }),
-    vm.pause_reason && !vm.isolated && /* @__PURE__ */ jsxs98(Notice, { tone: "warn", children: [
+    vm.pause_reason && !vm.isolated && /* @__PURE__ */ jsxs100(Notice, { tone: "warn", children: [
       "Paused until there is space: ",
       vm.pause_reason
     ] }),
-    vm.message && !["stopped", "started", "starting", "stopping", "migrating"].includes(vm.phase) && /* @__PURE__ */ jsx109(Notice, { tone: tone === "danger" ? tone : "warn", children: vm.message }),
-    running.map(({ task_id }) => /* @__PURE__ */ jsx109(RunningTask, { id: task_id }, task_id)),
-    ["hardware", "document"].includes(tab) && /* @__PURE__ */ jsx109(PendingChanges, { vm }),
-    Content2 ? /* @__PURE__ */ jsx109(Content2, { vm }, tab) : /* @__PURE__ */ jsx109(Empty, { icon: Compass2, title: "A VM has no such page" })
+    vm.message && !["stopped", "started", "starting", "stopping", "migrating"].includes(vm.phase) && /* @__PURE__ */ jsx111(Notice, { tone: tone === "danger" ? tone : "warn", children: vm.message }),
+    running.map(({ task_id }) => /* @__PURE__ */ jsx111(RunningTask, { id: task_id }, task_id)),
+    ["hardware", "document"].includes(tab) && /* @__PURE__ */ jsx111(PendingChanges, { vm }),
+    Content2 ? /* @__PURE__ */ jsx111(Content2, { vm }, tab) : /* @__PURE__ */ jsx111(Empty, { icon: Compass2, title: "A VM has no such page" })
   ] });
 }
 function VmPage({ name, tab }) {
   const resource = useVm(name);
   const vm = resource.data;
-  return /* @__PURE__ */ jsxs98(Fragment80, { children: [
-    /* @__PURE__ */ jsx109(
+  return /* @__PURE__ */ jsxs100(Fragment82, { children: [
+    /* @__PURE__ */ jsx111(
       PageHeader,
       {
         title: vm?.name ?? name,
         back: { label: "Virtual machines", href: "/vms" },
-        badges: vm && /* @__PURE__ */ jsxs98(Fragment80, { children: [
-          /* @__PURE__ */ jsx109(VmStatus, { vm }),
-          vm.ha && /* @__PURE__ */ jsx109(Badge, { children: "HA" }),
-          vm.protected && /* @__PURE__ */ jsx109(Badge, { title: "It cannot be deleted", children: "Protected" }),
-          vm.pending.length > 0 && /* @__PURE__ */ jsx109(Badge, { tone: "warn", children: "Changes pending" }),
-          vm.node && /* @__PURE__ */ jsxs98("span", { class: "muted", children: [
+        badges: vm && /* @__PURE__ */ jsxs100(Fragment82, { children: [
+          /* @__PURE__ */ jsx111(VmStatus, { vm }),
+          vm.ha && /* @__PURE__ */ jsx111(Badge, { children: "HA" }),
+          vm.protected && /* @__PURE__ */ jsx111(Badge, { title: "It cannot be deleted", children: "Protected" }),
+          vm.pending.length > 0 && /* @__PURE__ */ jsx111(Badge, { tone: "warn", children: "Changes pending" }),
+          vm.node && /* @__PURE__ */ jsxs100("span", { class: "muted", children: [
             "on ",
             vm.node
           ] })
         ] }),
-        children: vm && /* @__PURE__ */ jsx109(ActionBar, { actions: vmActions(vm), primary: vm.phase !== "started" || vm.paused })
+        children: vm && /* @__PURE__ */ jsx111(ActionBar, { actions: vmActions(vm), primary: vm.phase !== "started" || vm.paused })
       }
     ),
-    /* @__PURE__ */ jsx109(Loaded, { from: resource, children: (vm2) => /* @__PURE__ */ jsx109(Body2, { vm: vm2, name, tab }) })
+    /* @__PURE__ */ jsx111(Loaded, { from: resource, children: (vm2) => /* @__PURE__ */ jsx111(Body2, { vm: vm2, name, tab }) })
   ] });
 }
 
 // src/screens/vms/index.tsx
-import { jsx as jsx110 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx112 } from "./lib-preact-3d10af82.js";
 var mayList = () => can("Vms.Select");
 var openCreatePage = () => ({
   ...action({
@@ -11015,15 +11164,15 @@ var vms = {
   routes: [
     {
       path: "/vms",
-      render: () => /* @__PURE__ */ jsx110(VmList, {}),
+      render: () => /* @__PURE__ */ jsx112(VmList, {}),
       allowed: mayList,
       nav: { label: "Virtual machines", icon: Monitor5, section: "", order: 20 }
     },
-    { path: CREATE_PAGE, render: () => /* @__PURE__ */ jsx110(CreatePage, {}), allowed: () => can("Vms.Create", "any") },
-    { path: "/vms/:vm/console/window", render: ({ vm = "" }) => /* @__PURE__ */ jsx110(ConsoleWindow, { name: vm }), bare: true },
+    { path: CREATE_PAGE, render: () => /* @__PURE__ */ jsx112(CreatePage, {}), allowed: () => can("Vms.Create", "any") },
+    { path: "/vms/:vm/console/window", render: ({ vm = "" }) => /* @__PURE__ */ jsx112(ConsoleWindow, { name: vm }), bare: true },
     {
       path: "/vms/:vm/:tab?",
-      render: ({ vm = "", tab = "" }) => /* @__PURE__ */ jsx110(VmPage, { name: vm, tab }, vm),
+      render: ({ vm = "", tab = "" }) => /* @__PURE__ */ jsx112(VmPage, { name: vm, tab }, vm),
       allowed: mayList
     }
   ],
@@ -11031,21 +11180,21 @@ var vms = {
 };
 
 // src/screens/index.tsx
-import { jsx as jsx111 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx113 } from "./lib-preact-3d10af82.js";
 var general = {
   routes: [
     {
       path: "/",
-      render: () => /* @__PURE__ */ jsx111(Overview, {}),
+      render: () => /* @__PURE__ */ jsx113(Overview, {}),
       nav: { label: "Overview", icon: LayoutDashboard, section: "", order: 10 }
     },
     {
       path: "/tasks",
-      render: () => /* @__PURE__ */ jsx111(TaskList, {}),
+      render: () => /* @__PURE__ */ jsx113(TaskList, {}),
       allowed: () => can("Tasks.List"),
       nav: { label: "Tasks", icon: ListChecks4, section: "", order: 30 }
     },
-    { path: "/tasks/:id", render: ({ id = "" }) => /* @__PURE__ */ jsx111(TaskPage, { id }, id), allowed: () => can("Tasks.List") }
+    { path: "/tasks/:id", render: ({ id = "" }) => /* @__PURE__ */ jsx113(TaskPage, { id }, id), allowed: () => can("Tasks.List") }
   ]
 };
 var AREAS = [general, vms, cluster, backups];
@@ -11054,13 +11203,13 @@ var isAllowed = (route) => route.allowed?.() ?? true;
 var navigation = () => ROUTES.filter(isAllowed).flatMap(({ nav, path }) => nav ? [{ ...nav, href: path.replace(/\/:.*/, "") }] : []).sort((a, b) => a.order - b.order);
 
 // src/shell/palette.tsx
-import { HardDrive as HardDrive5, LogOut as LogOut2, Monitor as Monitor7, Search as Search3, Server as Server3, Zap } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment81 } from "./lib-preact-3d10af82.js";
+import { HardDrive as HardDrive6, LogOut as LogOut2, Monitor as Monitor7, Search as Search3, Server as Server3, Zap } from "./lib-lucide-a0a83696.js";
+import { Fragment as Fragment83 } from "./lib-preact-3d10af82.js";
 import { useEffect as useEffect20, useState as useState24 } from "./lib-preact-3d10af82.js";
 
 // src/shell/sidebar.tsx
 import { ChevronsUpDown, LogOut, UserRound } from "./lib-lucide-a0a83696.js";
-import { jsx as jsx112, jsxs as jsxs99 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx114, jsxs as jsxs101 } from "./lib-preact-3d10af82.js";
 function leave2() {
   logOut().catch((error) => toast({ title: "Logging out failed", tone: "danger", body: messageOf(error) }));
 }
@@ -11068,7 +11217,7 @@ function Account() {
   const me = session.value;
   if (!me) return null;
   const name = me.full_name || me.user.replace(/@local$/, "");
-  return /* @__PURE__ */ jsxs99(
+  return /* @__PURE__ */ jsxs101(
     Menu,
     {
       label: "Account",
@@ -11080,13 +11229,13 @@ function Account() {
         { label: "Log out", icon: LogOut, onSelect: leave2 }
       ],
       children: [
-        /* @__PURE__ */ jsx112("span", { class: "visually-hidden", children: "Account:" }),
-        /* @__PURE__ */ jsx112("span", { class: "avatar", "aria-hidden": "true", children: Array.from(name)[0] }),
-        /* @__PURE__ */ jsxs99("span", { class: "grow truncate", children: [
+        /* @__PURE__ */ jsx114("span", { class: "visually-hidden", children: "Account:" }),
+        /* @__PURE__ */ jsx114("span", { class: "avatar", "aria-hidden": "true", children: Array.from(name)[0] }),
+        /* @__PURE__ */ jsxs101("span", { class: "grow truncate", children: [
           name,
-          /* @__PURE__ */ jsx112("small", { children: capitalize(me.role) || (me.grants.length > 0 ? "Granted VMs only" : "No role") })
+          /* @__PURE__ */ jsx114("small", { children: capitalize(me.role) || (me.grants.length > 0 ? "Granted VMs only" : "No role") })
         ] }),
-        /* @__PURE__ */ jsx112(ChevronsUpDown, {})
+        /* @__PURE__ */ jsx114(ChevronsUpDown, {})
       ]
     }
   );
@@ -11094,29 +11243,29 @@ function Account() {
 function Sidebar() {
   const entries2 = navigation();
   const isCurrent = (href) => currentPath.value === href || currentPath.value.startsWith(`${href}/`);
-  return /* @__PURE__ */ jsxs99("aside", { class: "sidebar", children: [
-    /* @__PURE__ */ jsxs99("a", { class: "brand", href: "/", children: [
-      /* @__PURE__ */ jsx112("img", { src: "/favicon.svg", alt: "", width: 32, height: 32 }),
-      /* @__PURE__ */ jsxs99("span", { class: "grow", children: [
-        /* @__PURE__ */ jsx112("strong", { children: "Holdfast" }),
-        /* @__PURE__ */ jsxs99("small", { class: "truncate", children: [
+  return /* @__PURE__ */ jsxs101("aside", { class: "sidebar", children: [
+    /* @__PURE__ */ jsxs101("a", { class: "brand", href: "/", children: [
+      /* @__PURE__ */ jsx114("img", { src: "/favicon.svg", alt: "", width: 32, height: 32 }),
+      /* @__PURE__ */ jsxs101("span", { class: "grow", children: [
+        /* @__PURE__ */ jsx114("strong", { children: "Holdfast" }),
+        /* @__PURE__ */ jsxs101("small", { class: "truncate", children: [
           session.value?.cluster,
           " \xB7 ",
           session.value?.node
         ] })
       ] })
     ] }),
-    /* @__PURE__ */ jsx112("nav", { "aria-label": "Main", children: SECTIONS.map((section) => {
+    /* @__PURE__ */ jsx114("nav", { "aria-label": "Main", children: SECTIONS.map((section) => {
       const links = entries2.filter((entry) => entry.section === section);
-      return links.length > 0 && /* @__PURE__ */ jsxs99("div", { children: [
-        section && /* @__PURE__ */ jsx112("div", { class: "nav-section", children: section }),
-        links.map(({ href, label, icon: Icon }) => /* @__PURE__ */ jsxs99("a", { class: "nav-link", href, "aria-current": isCurrent(href) ? "page" : void 0, children: [
-          /* @__PURE__ */ jsx112(Icon, {}),
+      return links.length > 0 && /* @__PURE__ */ jsxs101("div", { children: [
+        section && /* @__PURE__ */ jsx114("div", { class: "nav-section", children: section }),
+        links.map(({ href, label, icon: Icon }) => /* @__PURE__ */ jsxs101("a", { class: "nav-link", href, "aria-current": isCurrent(href) ? "page" : void 0, children: [
+          /* @__PURE__ */ jsx114(Icon, {}),
           label
         ] }, href))
       ] }, section);
     }) }),
-    /* @__PURE__ */ jsx112(Account, {})
+    /* @__PURE__ */ jsx114(Account, {})
   ] });
 }
 
@@ -11125,7 +11274,7 @@ import { ListChecks as ListChecks5, LoaderCircle as LoaderCircle3, Menu as MenuI
 
 // src/shell/help.tsx
 import { CircleQuestionMark } from "./lib-lucide-a0a83696.js";
-import { jsx as jsx113, jsxs as jsxs100 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx115, jsxs as jsxs102 } from "./lib-preact-3d10af82.js";
 var PAGES = [
   ["/vms/_new", "how-to/vms.html#create-a-vm"],
   ["/vms/:vm/display", "how-to/console.html"],
@@ -11140,7 +11289,9 @@ var PAGES = [
   ["/vms/:vm/tasks", "explanation/tasks.html"],
   ["/vms/:vm?", "how-to/vms.html"],
   ["/tasks/:id?", "explanation/tasks.html"],
+  ["/nodes/:name/disks", "how-to/disks.html"],
   ["/nodes/:name/firewall", "how-to/firewall.html"],
+  ["/nodes/:name/network", "how-to/host-network.html"],
   ["/nodes/:name?/:tab?", "how-to/nodes.html"],
   ["/ha/rules", "how-to/ha.html#placement-rules"],
   ["/ha/simulate", "how-to/ha.html#simulate-a-failure"],
@@ -11162,14 +11313,14 @@ var PAGES = [
 ];
 function Help() {
   const page2 = PAGES.find(([pattern]) => match(pattern, currentPath.value))?.[1] ?? "";
-  return /* @__PURE__ */ jsxs100("a", { class: "button ghost", href: `/manual/${page2}`, target: "_blank", rel: "noreferrer", "aria-label": "Help", children: [
-    /* @__PURE__ */ jsx113(CircleQuestionMark, {}),
-    /* @__PURE__ */ jsx113("span", { class: "wide-only", children: "Help" })
+  return /* @__PURE__ */ jsxs102("a", { class: "button ghost", href: `/manual/${page2}`, target: "_blank", rel: "noreferrer", "aria-label": "Help", children: [
+    /* @__PURE__ */ jsx115(CircleQuestionMark, {}),
+    /* @__PURE__ */ jsx115("span", { class: "wide-only", children: "Help" })
   ] });
 }
 
 // src/shell/topbar.tsx
-import { jsx as jsx114, jsxs as jsxs101 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx116, jsxs as jsxs103 } from "./lib-preact-3d10af82.js";
 var THEMES = [
   ["system", "System theme", Monitor6],
   ["light", "Light theme", Sun],
@@ -11184,7 +11335,7 @@ var themeItems = () => THEMES.map(([value, label, icon]) => ({
 function RunningTasks() {
   const running = useTasks().data?.tasks.filter((task) => task.state === "running") ?? [];
   if (running.length === 0) return null;
-  return /* @__PURE__ */ jsxs101(
+  return /* @__PURE__ */ jsxs103(
     Menu,
     {
       label: `${running.length} running`,
@@ -11197,29 +11348,29 @@ function RunningTasks() {
         { label: "All tasks", icon: ListChecks5, onSelect: () => navigate("/tasks") }
       ],
       children: [
-        /* @__PURE__ */ jsx114(LoaderCircle3, { class: "spin toned tone-info" }),
+        /* @__PURE__ */ jsx116(LoaderCircle3, { class: "spin toned tone-info" }),
         running.length,
         " ",
-        /* @__PURE__ */ jsx114("span", { class: "wide-only", children: "running" })
+        /* @__PURE__ */ jsx116("span", { class: "wide-only", children: "running" })
       ]
     }
   );
 }
 function Topbar(props) {
-  return /* @__PURE__ */ jsxs101("header", { class: "topbar", children: [
-    /* @__PURE__ */ jsx114(Button, { class: "nav-toggle", variant: "ghost", icon: MenuIcon, label: "Open navigation", onClick: props.onNavigation }),
-    /* @__PURE__ */ jsxs101(Button, { class: "search-button", icon: Search2, onClick: props.onSearch, children: [
-      /* @__PURE__ */ jsx114("span", { class: "grow truncate", children: "Search or run a command" }),
-      /* @__PURE__ */ jsx114("kbd", { class: "wide-only", children: navigator.userAgent.includes("Mac") ? "\u2318 K" : "Ctrl K" })
+  return /* @__PURE__ */ jsxs103("header", { class: "topbar", children: [
+    /* @__PURE__ */ jsx116(Button, { class: "nav-toggle", variant: "ghost", icon: MenuIcon, label: "Open navigation", onClick: props.onNavigation }),
+    /* @__PURE__ */ jsxs103(Button, { class: "search-button", icon: Search2, onClick: props.onSearch, children: [
+      /* @__PURE__ */ jsx116("span", { class: "grow truncate", children: "Search or run a command" }),
+      /* @__PURE__ */ jsx116("kbd", { class: "wide-only", children: navigator.userAgent.includes("Mac") ? "\u2318 K" : "Ctrl K" })
     ] }),
-    /* @__PURE__ */ jsx114(RunningTasks, {}),
-    /* @__PURE__ */ jsx114(Help, {}),
-    /* @__PURE__ */ jsx114(Menu, { label: "Theme", class: "ghost icon-only", items: themeItems, children: isDark.value ? /* @__PURE__ */ jsx114(Moon, {}) : /* @__PURE__ */ jsx114(Sun, {}) })
+    /* @__PURE__ */ jsx116(RunningTasks, {}),
+    /* @__PURE__ */ jsx116(Help, {}),
+    /* @__PURE__ */ jsx116(Menu, { label: "Theme", class: "ghost icon-only", items: themeItems, children: isDark.value ? /* @__PURE__ */ jsx116(Moon, {}) : /* @__PURE__ */ jsx116(Sun, {}) })
   ] });
 }
 
 // src/shell/palette.tsx
-import { jsx as jsx115, jsxs as jsxs102 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx117, jsxs as jsxs104 } from "./lib-preact-3d10af82.js";
 var PER_GROUP = 8;
 var WITH_ACTIONS = 3;
 var ofActions = (actions2) => actions2.filter((action2) => action2.offered && !action2.blocked).map((action2) => ({
@@ -11256,7 +11407,7 @@ function useEntries(text) {
     Nodes: wholeCluster && nodes.map(({ name, state }) => ({ label: name, icon: Server3, hint: state, onSelect: link(url`/nodes/${name}`) })),
     Pools: wholeCluster && pools.map(({ name, kind }) => ({
       label: name,
-      icon: HardDrive5,
+      icon: HardDrive6,
       hint: kind,
       onSelect: link(url`/storage/${name}`)
     })),
@@ -11287,10 +11438,10 @@ function Palette({ onClose }) {
     else return;
     event.preventDefault();
   };
-  return /* @__PURE__ */ jsxs102(Modal, { label: "Command palette", class: "palette", light: true, onClose, children: [
-    /* @__PURE__ */ jsxs102("div", { class: "palette-input", children: [
-      /* @__PURE__ */ jsx115(Search3, { class: "muted" }),
-      /* @__PURE__ */ jsx115(
+  return /* @__PURE__ */ jsxs104(Modal, { label: "Command palette", class: "palette", light: true, onClose, children: [
+    /* @__PURE__ */ jsxs104("div", { class: "palette-input", children: [
+      /* @__PURE__ */ jsx117(Search3, { class: "muted" }),
+      /* @__PURE__ */ jsx117(
         "input",
         {
           type: "text",
@@ -11310,14 +11461,14 @@ function Palette({ onClose }) {
           }
         }
       ),
-      /* @__PURE__ */ jsx115("kbd", { children: "Esc" })
+      /* @__PURE__ */ jsx117("kbd", { children: "Esc" })
     ] }),
-    entries2.length === 0 && /* @__PURE__ */ jsxs102("p", { class: "empty muted", role: "status", children: [
+    entries2.length === 0 && /* @__PURE__ */ jsxs104("p", { class: "empty muted", role: "status", children: [
       "Nothing matches \u201C",
       text,
       "\u201D."
     ] }),
-    /* @__PURE__ */ jsx115(
+    /* @__PURE__ */ jsx117(
       "div",
       {
         id: "palette-results",
@@ -11325,9 +11476,9 @@ function Palette({ onClose }) {
         role: "listbox",
         "aria-label": "Results",
         hidden: entries2.length === 0,
-        children: entries2.map((entry, index) => /* @__PURE__ */ jsxs102(Fragment81, { children: [
-          entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx115("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
-          /* @__PURE__ */ jsxs102(
+        children: entries2.map((entry, index) => /* @__PURE__ */ jsxs104(Fragment83, { children: [
+          entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx117("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
+          /* @__PURE__ */ jsxs104(
             "div",
             {
               id: `palette-${index}`,
@@ -11336,9 +11487,9 @@ function Palette({ onClose }) {
               onPointerMove: () => setWanted(index),
               onClick: () => choose(entry),
               children: [
-                entry.icon && /* @__PURE__ */ jsx115(entry.icon, {}),
-                /* @__PURE__ */ jsx115("span", { class: "grow truncate", children: entry.label }),
-                /* @__PURE__ */ jsx115("span", { class: "muted mono truncate wide-only", children: entry.hint })
+                entry.icon && /* @__PURE__ */ jsx117(entry.icon, {}),
+                /* @__PURE__ */ jsx117("span", { class: "grow truncate", children: entry.label }),
+                /* @__PURE__ */ jsx117("span", { class: "muted mono truncate wide-only", children: entry.hint })
               ]
             }
           )
@@ -11349,50 +11500,50 @@ function Palette({ onClose }) {
 }
 
 // src/shell/shell.tsx
-import { Fragment as Fragment82, jsx as jsx116, jsxs as jsxs103 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment84, jsx as jsx118, jsxs as jsxs105 } from "./lib-preact-3d10af82.js";
 function Banner() {
   useLiveSession();
   if (!connected.value) {
-    return /* @__PURE__ */ jsx116(Notice, { tone: "warn", title: "This node does not answer", children: "You see the last known state. The page keeps trying to reconnect. Every other node serves the same UI." });
+    return /* @__PURE__ */ jsx118(Notice, { tone: "warn", title: "This node does not answer", children: "You see the last known state. The page keeps trying to reconnect. Every other node serves the same UI." });
   }
-  return readOnly.value ? /* @__PURE__ */ jsx116(Notice, { tone: "warn", title: "The cluster has no quorum", children: "You see what this node last knew. Nothing can be changed until most voters are back." }) : null;
+  return readOnly.value ? /* @__PURE__ */ jsx118(Notice, { tone: "warn", title: "The cluster has no quorum", children: "You see what this node last knew. Nothing can be changed until most voters are back." }) : null;
 }
 function Boundary({ children }) {
   const [error, reset] = useErrorBoundary((thrown) => reportError(thrown));
   useEffect21(reset, [currentPath.value]);
-  if (!error) return /* @__PURE__ */ jsx116(Fragment82, { children });
-  return /* @__PURE__ */ jsx116(
+  if (!error) return /* @__PURE__ */ jsx118(Fragment84, { children });
+  return /* @__PURE__ */ jsx118(
     Empty,
     {
       icon: Bug,
       tone: "danger",
       title: "This page failed",
-      action: /* @__PURE__ */ jsx116(Button, { onClick: () => location.reload(), children: "Reload" }),
+      action: /* @__PURE__ */ jsx118(Button, { onClick: () => location.reload(), children: "Reload" }),
       children: messageOf(error)
     }
   );
 }
 function currentScreen() {
-  const home = /* @__PURE__ */ jsx116(Button, { href: "/", children: "Go to the overview" });
+  const home = /* @__PURE__ */ jsx118(Button, { href: "/", children: "Go to the overview" });
   for (const route of ROUTES) {
     const params = match(route.path, currentPath.value);
     if (!params) continue;
     if (isAllowed(route)) return { content: route.render(params), bare: route.bare };
     return {
-      content: /* @__PURE__ */ jsxs103(Fragment82, { children: [
-        /* @__PURE__ */ jsx116(PageHeader, { title: "No access" }),
-        /* @__PURE__ */ jsx116(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
+      content: /* @__PURE__ */ jsxs105(Fragment84, { children: [
+        /* @__PURE__ */ jsx118(PageHeader, { title: "No access" }),
+        /* @__PURE__ */ jsx118(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
       ] })
     };
   }
   return {
-    content: /* @__PURE__ */ jsxs103(Fragment82, { children: [
-      /* @__PURE__ */ jsx116(PageHeader, { title: "Page not found" }),
-      /* @__PURE__ */ jsx116(Empty, { icon: Compass3, title: "There is nothing at this address", action: home })
+    content: /* @__PURE__ */ jsxs105(Fragment84, { children: [
+      /* @__PURE__ */ jsx118(PageHeader, { title: "Page not found" }),
+      /* @__PURE__ */ jsx118(Empty, { icon: Compass3, title: "There is nothing at this address", action: home })
     ] })
   };
 }
-var OpenDialog = () => /* @__PURE__ */ jsx116(Fragment82, { children: actionDialog.value });
+var OpenDialog = () => /* @__PURE__ */ jsx118(Fragment84, { children: actionDialog.value });
 function useShortcuts(openPalette) {
   useEffect21(() => {
     const onKeyDown = (event) => {
@@ -11418,33 +11569,33 @@ function Shell() {
   useEffect21(close, [currentPath.value]);
   useShortcuts(() => setOverlay("palette"));
   const { content, bare } = currentScreen();
-  return /* @__PURE__ */ jsxs103(Fragment82, { children: [
-    bare ? /* @__PURE__ */ jsxs103("main", { children: [
-      /* @__PURE__ */ jsx116(Banner, {}),
-      /* @__PURE__ */ jsx116(Boundary, { children: content })
-    ] }) : /* @__PURE__ */ jsxs103("div", { class: "shell", children: [
-      /* @__PURE__ */ jsx116(Button, { class: "skip", onClick: () => main.current?.focus(), children: "Skip to content" }),
-      /* @__PURE__ */ jsx116(Sidebar, {}),
-      /* @__PURE__ */ jsxs103("div", { children: [
-        /* @__PURE__ */ jsx116(Topbar, { onNavigation: () => setOverlay("navigation"), onSearch: () => setOverlay("palette") }),
-        /* @__PURE__ */ jsxs103("main", { ref: main, class: "page stack", tabIndex: -1, children: [
-          /* @__PURE__ */ jsx116(Banner, {}),
-          /* @__PURE__ */ jsx116(Boundary, { children: content })
+  return /* @__PURE__ */ jsxs105(Fragment84, { children: [
+    bare ? /* @__PURE__ */ jsxs105("main", { children: [
+      /* @__PURE__ */ jsx118(Banner, {}),
+      /* @__PURE__ */ jsx118(Boundary, { children: content })
+    ] }) : /* @__PURE__ */ jsxs105("div", { class: "shell", children: [
+      /* @__PURE__ */ jsx118(Button, { class: "skip", onClick: () => main.current?.focus(), children: "Skip to content" }),
+      /* @__PURE__ */ jsx118(Sidebar, {}),
+      /* @__PURE__ */ jsxs105("div", { children: [
+        /* @__PURE__ */ jsx118(Topbar, { onNavigation: () => setOverlay("navigation"), onSearch: () => setOverlay("palette") }),
+        /* @__PURE__ */ jsxs105("main", { ref: main, class: "page stack", tabIndex: -1, children: [
+          /* @__PURE__ */ jsx118(Banner, {}),
+          /* @__PURE__ */ jsx118(Boundary, { children: content })
         ] })
       ] })
     ] }),
-    overlay === "palette" && /* @__PURE__ */ jsx116(Palette, { onClose: close }),
-    overlay === "navigation" && /* @__PURE__ */ jsx116(Modal, { label: "Navigation", class: "drawer", light: true, onClose: close, children: /* @__PURE__ */ jsx116(Sidebar, {}) }),
-    /* @__PURE__ */ jsx116(OpenDialog, {}),
-    /* @__PURE__ */ jsx116(Toasts, {})
+    overlay === "palette" && /* @__PURE__ */ jsx118(Palette, { onClose: close }),
+    overlay === "navigation" && /* @__PURE__ */ jsx118(Modal, { label: "Navigation", class: "drawer", light: true, onClose: close, children: /* @__PURE__ */ jsx118(Sidebar, {}) }),
+    /* @__PURE__ */ jsx118(OpenDialog, {}),
+    /* @__PURE__ */ jsx118(Toasts, {})
   ] });
 }
 
 // src/main.tsx
-import { jsx as jsx117 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx119 } from "./lib-preact-3d10af82.js";
 var user = computed3(() => session.value?.user);
 function App() {
-  return user.value === void 0 ? /* @__PURE__ */ jsx117(Login, {}) : /* @__PURE__ */ jsx117(Shell, {}, user.value);
+  return user.value === void 0 ? /* @__PURE__ */ jsx119(Login, {}) : /* @__PURE__ */ jsx119(Shell, {}, user.value);
 }
 startRouter();
-render(/* @__PURE__ */ jsx117(App, {}), document.getElementById("app") ?? document.body);
+render(/* @__PURE__ */ jsx119(App, {}), document.getElementById("app") ?? document.body);
