@@ -40,10 +40,10 @@ def test_ipxe(lab, model):
         Screen(vm).wait_for(MEMTEST, "booted", LONG)
 
 
-def uefi_guest(lab, name, keys, cpus=1):
+def uefi_guest(lab, name, keys):
     """The firmware tries the unsigned loader first, and then Debian's shim."""
     signed = boot_disk(lab, "uefi.raw", f"{name}.raw", "pc.modules=efivarfs")
-    document = f"""cpus = {cpus}
+    document = f"""cpus = 1
 memory = "512MiB"
 {keys}
 [boot]
@@ -85,16 +85,16 @@ def ovmf_13(lab):
 
 
 @contextmanager
-def boot_ovmf_13(lab, name, keys, bus, before=""):
+def boot_ovmf_13(lab, name, keys, bus, before="", cmdline="", machine="q35-2"):
     """Boots Debian's shim from `bus`, after the disks `before`. Linux then takes that disk over from the firmware."""
     driver = {"virtio": "virtio_blk", "scsi": "virtio_scsi,sd_mod"}[bus]
-    signed = boot_disk(lab, "uefi.raw", f"{name}.raw", f"pc.modules=efivarfs,virtio_pci,{driver}")
+    signed = boot_disk(lab, "uefi.raw", f"{name}.raw", f"pc.modules=efivarfs,virtio_pci,{driver} {cmdline}")
     order = ["disk0", "disk1"] if before else ["disk0"]
     document = f'memory = "512MiB"\n{keys}\n[boot]\nuefi = true\norder = {order}\n{before}{disk(signed, bus)}'
-    with Linux(lab, name, document) as guest:
+    with Linux(lab, name, document, machine=machine) as guest:
         # The firmware writes its own version into the SMBIOS tables.
         assert guest.sh("dmidecode -s bios-version").startswith("2025.02")
-        assert guest.sh("dmidecode -s system-version") == "q35-2"
+        assert guest.sh("dmidecode -s system-version") == machine
         device = guest.drive((lab.pool / f"{name}.raw").stat().st_size >> 20)
         assert guest.sh(f"head -c 520 {device} | tail -c 8") == "EFI PART"
         yield guest
@@ -106,14 +106,16 @@ def test_ovmf_of_debian_13_boots_from_virtio_blk(lab, ovmf_13):
         assert not secure_boot(guest)
 
 
-def test_ovmf_of_debian_13_enforces_secure_boot_on_two_vcpus(lab, ovmf_13):
+@pytest.mark.parametrize("machine", ["q35-1", "q35-2"])
+def test_ovmf_of_debian_13_enforces_secure_boot_on_two_vcpus(lab, ovmf_13, machine):
+    """Only the first vCPU runs SMI handlers. `isolcpus` makes Linux call the firmware from the second one."""
     unsigned = disk(lab.image("unsigned.raw", "secure13-unsigned.raw"), "scsi")
-    with boot_ovmf_13(lab, "secure13", "cpus = 2\nsecure_boot = true", "scsi", unsigned) as guest:
+    keys = "cpus = 2\nsecure_boot = true"
+    with boot_ovmf_13(lab, "secure13", keys, "scsi", unsigned, "isolcpus=0", machine) as guest:
         log = guest.log()
         assert "Access Denied" in log and UNSIGNED_RUNS not in log, log[-3000:]
-        assert secure_boot(guest)
-        assert guest.sh("cat /sys/devices/system/cpu/online") == "0-1"
-        # Both vCPUs enter SMM for this.
+        assert guest.sh("cat /sys/devices/virtual/workqueue/cpumask") == "2"
+        assert secure_boot(guest), guest.sh(f"ls {VARIABLES}; dmesg | grep -i efi")
         assert guest.sh(f"tail -c +5 {write_variable(guest, 'Written', 'one')}") == "one"
 
 

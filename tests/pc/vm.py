@@ -45,9 +45,9 @@ def nic(model):
 class Vm:
     """A Q35 VM that runs from `with` to the end of the block. Its logs are kept."""
 
-    def __init__(self, lab, name, document, node="node1"):
+    def __init__(self, lab, name, document, node="node1", machine="q35"):
         self.lab, self.name, self.first_node = lab, f"pc-{name}", node
-        self.document = f'name = "{self.name}"\nmachine = "q35"\n{document}'
+        self.document = f'name = "{self.name}"\nmachine = "{machine}"\n{document}'
 
     def __enter__(self):
         self.lab.vms.append(self)
