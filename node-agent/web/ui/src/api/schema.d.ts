@@ -1346,6 +1346,47 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/node-disks": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List the physical disks of all nodes
+         * @description Lists the disks with their use and their last SMART status. Works without a quorum.
+         */
+        get: operations["get_node_disks"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/node-disks/create-pool": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Create a pool on empty disks
+         * @description Creates a volume group on one empty disk of each node, then a replicated or lvm-thin pool in it. Nothing is written
+         *     unless all disks are acceptable. After an interruption, repeat the same request.
+         */
+        post: operations["post_node_disks_create_pool"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/nodes": {
         parameters: {
             query?: never;
@@ -1424,6 +1465,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/nodes/{node}/disks": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List a node's physical disks
+         * @description Lists the disks with their use and their last SMART status. Works without a quorum.
+         */
+        get: operations["get_nodes_disks"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/nodes/{node}/drain": {
         parameters: {
             query?: never;
@@ -1460,6 +1521,90 @@ export interface paths {
          *     its lease may still run.
          */
         post: operations["post_nodes_fence"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/nodes/{node}/network": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Show a node's interfaces
+         * @description Shows a node's interfaces, its document and its last change.
+         */
+        get: operations["get_nodes_network"];
+        /**
+         * Replace a node's network document
+         * @description Starts to replace a node's document. The change is rolled back unless it is confirmed in time.
+         */
+        put: operations["put_nodes_network"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/nodes/{node}/network/bridge": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Put an interface into a bridge
+         * @description Starts to put an interface into a new bridge, which takes over its addresses. Confirm it like any change.
+         */
+        post: operations["post_nodes_network_bridge"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/nodes/{node}/network/confirm": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Confirm a network change
+         * @description Makes the pending change permanent, if the node reaches its gateways and the cluster.
+         */
+        post: operations["post_nodes_network_confirm"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/nodes/{node}/network/rollback": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Roll back a network change
+         * @description Starts to roll the pending change back.
+         */
+        post: operations["post_nodes_network_rollback"];
         delete?: never;
         options?: never;
         head?: never;
@@ -3006,6 +3151,16 @@ export interface components {
             role: string;
             user: string;
         };
+        ApplyHostNetworkRequest: {
+            /**
+             * Format: int64
+             * @description 1 to 3600; 0: 120
+             */
+            confirm_within_s?: number;
+            /** @description TOML */
+            document?: string | components["schemas"]["VmDocument"];
+            dry_run?: boolean;
+        };
         ArmResponse: Record<string, never>;
         AuditEntry: {
             /** @description the client's IP address; empty: on the node */
@@ -3387,6 +3542,19 @@ export interface components {
             };
             /** @description A directory on a local disk of every node. During a backup, it holds the data that the guest overwrites before restic has read it. Constraint: an absolute path. Default: `backup-scratch` in the node's data directory. */
             scratch_dir?: string;
+        };
+        BridgeInterfaceRequest: {
+            /**
+             * Format: int64
+             * @description 1 to 3600; 0: 120
+             */
+            confirm_within_s?: number;
+            dry_run?: boolean;
+            interface?: string;
+            /** @description of the bridge; empty: br0 */
+            name?: string;
+            /** @description do not make the bridge VLAN-aware */
+            no_vlans?: boolean;
         };
         CaStatus: {
             /** @description whose certificates are of the CA that goes, and good until it is dropped */
@@ -3885,6 +4053,12 @@ export interface components {
             /** @description also if a node lacks the uplink, or has an address on it other than its own */
             force?: boolean;
             network?: components["schemas"]["NetworkInput"];
+        };
+        CreatePoolOnDisksRequest: {
+            /** @description their IDs, at most one for each node */
+            disks?: string[];
+            /** @description `vg` defaults to the pool's name, and `thin_pool` to data */
+            pool?: components["schemas"]["PoolInput"];
         };
         CreatePoolRequest: {
             /** @description make the folder where it is missing on the node that is asked; else that is refused */
@@ -4832,6 +5006,46 @@ export interface components {
         HostDeviceList: {
             devices: components["schemas"]["HostDevice"][];
         };
+        /** @description An interface as the kernel has it. The taps of VMs are left out. */
+        HostInterface: {
+            addresses: string[];
+            /** @description such as ethernet, bridge, bond or vlan */
+            kind: string;
+            mac: string;
+            /** @description its bridge or bond, if any */
+            master: string;
+            /** Format: int64 */
+            mtu: number;
+            name: string;
+            /** @description such as up or down */
+            state: string;
+        };
+        HostNetwork: {
+            /** @description The last change since the node booted: none, applying, pending, finishing, confirmed or rolled-back. */
+            change: string;
+            /** @description the confirmed one, in TOML; empty: none */
+            document: string;
+            interfaces: components["schemas"]["HostInterface"][];
+            /** @description of the last change */
+            log: string;
+            node: string;
+            /**
+             * Format: int64
+             * @description until a pending change is rolled back
+             */
+            seconds_left: number;
+        };
+        HostNetworkChange: {
+            /**
+             * Format: int64
+             * @description 0: nothing was started
+             */
+            confirm_within_s: number;
+            /** @description the new one, in TOML */
+            document: string;
+            node: string;
+            notes: string[];
+        };
         /** @description The sensor that is closest to its limit, or beyond it. */
         HotSensor: {
             /** Format: int32 */
@@ -5505,6 +5719,35 @@ export interface components {
             /** @description ok | warning | failed | skipped */
             status: string;
         };
+        NodeDisk: {
+            /** @description The serial number. The WWN if there is none, or if namespaces share it. Empty: the disk has neither. */
+            id: string;
+            model: string;
+            /** @description of everything that is built on it */
+            mount_points: string[];
+            /** @description the kernel's, such as sda; it can change at a reboot */
+            name: string;
+            node: string;
+            /** @description why no pool can be created on it, even if it is empty; empty: none */
+            obstacle: string;
+            path: string;
+            rotational: boolean;
+            serial: string;
+            /** Format: int64 */
+            size_bytes: number;
+            /** @description absent: not read yet, or the disk is remote */
+            smart?: components["schemas"]["SmartStatus"];
+            /** @description such as sata, sas, nvme, usb, iscsi, fc or nvme-tcp; empty: unknown */
+            transport: string;
+            /** @description What this node sees on it, such as partitions, LVM or ext4. Empty: nothing. */
+            usage: string;
+            wwn: string;
+        };
+        NodeDiskList: {
+            disks: components["schemas"]["NodeDisk"][];
+            /** @description the nodes whose disks are not listed, and why */
+            warnings: string[];
+        };
         /**
          * nodes/NAME.toml
          * @description Node settings. The file name is the node name. For the status that the node reports and its maintenance state, run `clusterctl node show`.
@@ -5675,6 +5918,8 @@ export interface components {
             cpus: number;
             /** @description The file system of its data directory is full. Absent: the node did not answer in time. */
             disk_full?: boolean;
+            /** @description its physical disks, without `node`; empty if it did not answer in time */
+            disks: components["schemas"]["NodeDisk"][];
             hot: boolean;
             leader: boolean;
             /** Format: int64 */
@@ -6557,6 +6802,33 @@ export interface components {
              */
             seed?: number;
         };
+        SmartStatus: {
+            /** @description the reasons for a health other than ok and unknown */
+            findings: string[];
+            /** @description ok | warning | worn | failing | unknown */
+            health: string;
+            /**
+             * Format: int64
+             * @description ATA: reallocated and pending sectors. SCSI: grown defects. NVMe: media errors.
+             */
+            media_errors?: number;
+            /** @description why the last attempt to read them failed or was skipped */
+            note: string;
+            /** Format: int64 */
+            power_on_hours?: number;
+            /**
+             * Format: int64
+             * @description when the disk last reported these figures
+             */
+            read_unix_ms?: number;
+            /** Format: int64 */
+            temperature_celsius?: number;
+            /**
+             * Format: int64
+             * @description of an SSD's rated endurance; can exceed 100
+             */
+            wear_percent?: number;
+        };
         SnapshotDisk: {
             /** @description pool/name */
             image: string;
@@ -7245,7 +7517,7 @@ export interface components {
              */
             cpu_pins?: number[];
             /**
-             * @description Number of vCPUs. On a running VM, you can raise it up to `cpus_max` (hot-plug), or lower it if the guest releases the vCPUs (hot-unplug). Constraint: 1 to 64.
+             * @description Number of vCPUs. On a running VM, you can raise it up to `cpus_max` (hot-plug), or lower it if the guest releases the vCPUs (hot-unplug). A VM with more than 64 has no hot-plug. Constraint: 1 to 64, or up to 254 on `q35-2`.
              * @default 1
              */
             cpus?: number;
@@ -7427,6 +7699,8 @@ export interface components {
             pci?: {
                 /** @description Name of the device's mapping in mappings.toml. Constraint: the name of a mapping. */
                 mapping: string;
+                /** @description Option ROM of a PCI device on `q35-2`: "none", or a file in /usr/local/share/holdfast/roms on the node. USB devices have none. Constraint: none, or a file name of letters, digits, `-`, `_` and `.` that ends in .rom. Default: the device's own. */
+                rom?: string;
             }[];
             /**
              * @description Refuse to delete the VM.
@@ -7534,6 +7808,8 @@ export interface components {
             usb?: {
                 /** @description Name of the device's mapping in mappings.toml. Constraint: the name of a mapping. */
                 mapping: string;
+                /** @description Option ROM of a PCI device on `q35-2`: "none", or a file in /usr/local/share/holdfast/roms on the node. USB devices have none. Constraint: none, or a file name of letters, digits, `-`, `_` and `.` that ends in .rom. Default: the device's own. */
+                rom?: string;
             }[];
             /** @description Numeric ID of the VM. Must be unique in the cluster. Constraint: 100 to 999999999. Default: assigned by the cluster. */
             vmid?: number;
@@ -7844,6 +8120,7 @@ export type AddFirewallRuleRequest = components['schemas']['AddFirewallRuleReque
 export type AddForwardRequest = components['schemas']['AddForwardRequest'];
 export type AgentRelease = components['schemas']['AgentRelease'];
 export type ApiToken = components['schemas']['ApiToken'];
+export type ApplyHostNetworkRequest = components['schemas']['ApplyHostNetworkRequest'];
 export type ArmResponse = components['schemas']['ArmResponse'];
 export type AuditEntry = components['schemas']['AuditEntry'];
 export type Backup = components['schemas']['Backup'];
@@ -7862,6 +8139,7 @@ export type BackupRepoList = components['schemas']['BackupRepoList'];
 export type BackupRetention = components['schemas']['BackupRetention'];
 export type BackupRetentionInput = components['schemas']['BackupRetentionInput'];
 export type BackupsDocument = components['schemas']['BackupsDocument'];
+export type BridgeInterfaceRequest = components['schemas']['BridgeInterfaceRequest'];
 export type CaStatus = components['schemas']['CaStatus'];
 export type CallRight = components['schemas']['CallRight'];
 export type CatalogueImage = components['schemas']['CatalogueImage'];
@@ -7890,6 +8168,7 @@ export type CreateGroupRequest = components['schemas']['CreateGroupRequest'];
 export type CreateLinkRequest = components['schemas']['CreateLinkRequest'];
 export type CreateMappingRequest = components['schemas']['CreateMappingRequest'];
 export type CreateNetworkRequest = components['schemas']['CreateNetworkRequest'];
+export type CreatePoolOnDisksRequest = components['schemas']['CreatePoolOnDisksRequest'];
 export type CreatePoolRequest = components['schemas']['CreatePoolRequest'];
 export type CreateTokenRequest = components['schemas']['CreateTokenRequest'];
 export type CreateTokenResponse = components['schemas']['CreateTokenResponse'];
@@ -7962,6 +8241,9 @@ export type HaUnreadable = components['schemas']['HaUnreadable'];
 export type HistoryResponse = components['schemas']['HistoryResponse'];
 export type HostDevice = components['schemas']['HostDevice'];
 export type HostDeviceList = components['schemas']['HostDeviceList'];
+export type HostInterface = components['schemas']['HostInterface'];
+export type HostNetwork = components['schemas']['HostNetwork'];
+export type HostNetworkChange = components['schemas']['HostNetworkChange'];
 export type HotSensor = components['schemas']['HotSensor'];
 export type IgnoreResponse = components['schemas']['IgnoreResponse'];
 export type Image = components['schemas']['Image'];
@@ -8021,6 +8303,8 @@ export type NetworksDocument = components['schemas']['NetworksDocument'];
 export type NextVmidResponse = components['schemas']['NextVmidResponse'];
 export type Node = components['schemas']['Node'];
 export type NodeCheck = components['schemas']['NodeCheck'];
+export type NodeDisk = components['schemas']['NodeDisk'];
+export type NodeDiskList = components['schemas']['NodeDiskList'];
 export type NodeDocument = components['schemas']['NodeDocument'];
 export type NodeFailure = components['schemas']['NodeFailure'];
 export type NodeFirewallDocument = components['schemas']['NodeFirewallDocument'];
@@ -8087,6 +8371,7 @@ export type SetSecretRequest = components['schemas']['SetSecretRequest'];
 export type ShutdownNodeRequest = components['schemas']['ShutdownNodeRequest'];
 export type ShutdownVmRequest = components['schemas']['ShutdownVmRequest'];
 export type SimulateRequest = components['schemas']['SimulateRequest'];
+export type SmartStatus = components['schemas']['SmartStatus'];
 export type SnapshotDisk = components['schemas']['SnapshotDisk'];
 export type SnapshotRequest = components['schemas']['SnapshotRequest'];
 export type StartCommandRequest = components['schemas']['StartCommandRequest'];
@@ -10399,6 +10684,59 @@ export interface operations {
             "5XX": components["responses"]["Problem"];
         };
     };
+    get_node_disks: {
+        parameters: {
+            query?: {
+                /** @description a name or an ID; empty: all nodes */
+                node?: string;
+                /** @description Keep only these fields of each item, separated by commas. */
+                fields?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["NodeDiskList"] | components["schemas"]["PartialList"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_node_disks_create_pool: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["CreatePoolOnDisksRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Pool"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
     get_nodes: {
         parameters: {
             query?: {
@@ -10523,6 +10861,34 @@ export interface operations {
             "5XX": components["responses"]["Problem"];
         };
     };
+    get_nodes_disks: {
+        parameters: {
+            query?: {
+                /** @description Keep only these fields of each item, separated by commas. */
+                fields?: string;
+            };
+            header?: never;
+            path: {
+                /** @description a name or an ID; empty: all nodes */
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["NodeDiskList"] | components["schemas"]["PartialList"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
     post_nodes_drain: {
         parameters: {
             query?: never;
@@ -10571,6 +10937,137 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["FenceNodeResponse"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    get_nodes_network: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description empty: the connected node */
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["HostNetwork"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    put_nodes_network: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["ApplyHostNetworkRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["HostNetworkChange"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_nodes_network_bridge: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["BridgeInterfaceRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["HostNetworkChange"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_nodes_network_confirm: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description empty: the connected node */
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["HostNetwork"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_nodes_network_rollback: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description empty: the connected node */
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["HostNetwork"];
                 };
             };
             "4XX": components["responses"]["Problem"];
