@@ -245,6 +245,14 @@ def test_a_grant_does_not_allow_host_hardware(site, key, line, value):
     assert site.ann.get(path).json()["text"] == before
 
 
+def test_a_grant_does_not_change_the_rom_of_a_card(cluster, site):
+    cluster.put("mappings.toml", '[mappings.gpu]\nkind = "pci"\nid = "1002:73bf"\n')
+    cluster.create_vm("card", 'machine = "q35-2"\ntags = ["ann"]\npci = [{ mapping = "gpu", rom = "none" }]')
+    for card in ({"mapping": "gpu"}, {"mapping": "gpu", "rom": "other.rom"}):
+        refused(patch(site.ann, "card", pci=[card]), "`rom`")
+    patch(site.ann, "card", pci=[]).raise_for_status()
+
+
 def test_a_user_creates_vms_from_an_image_and_from_a_template(cluster, site):
     provision(site.ann, "made", "ann", image={"reference": "shared/base.raw"}).raise_for_status()
     done(site.ann, site.ann.post("/api/v1/vms/gold/clone", json={"name": "cloned", "create": True}))

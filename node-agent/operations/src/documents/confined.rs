@@ -341,6 +341,10 @@ fn reserved_key(before: Option<&VmSpec>, after: &VmSpec) -> Option<&'static str>
     if has.iter().any(|name| count(&has, name) > count(&had, name)) {
         return Some("`pci` or `usb`");
     }
+    let old_cards = before.map(|spec| spec.pci.as_slice()).unwrap_or_default();
+    if after.pci.iter().any(|card| !old_cards.contains(card)) {
+        return Some("a PCI device's `rom`");
+    }
     let tuning = |spec: &VmSpec| {
         let host_nodes = spec.numa.as_ref().map(|it| it.host_nodes.clone()).unwrap_or_default();
         (spec.cpu_pins.clone(), host_nodes, spec.hugepages, spec.nested)
