@@ -14,7 +14,7 @@ const REMOVED: &str = "[removed]";
 
 /// The keys of type text that are kept, by their table. Tags are kept in all tables.
 const DOCUMENT_KEYS: [(&str, &str); 16] = [
-    ("vm", "cdroms"),
+    ("vm", "cdroms cpu_flags"),
     ("vm.boot", "kernel initrd firmware order variables"),
     ("vm.disks", "image slot"),
     ("vm.nics", "mac slot"),
