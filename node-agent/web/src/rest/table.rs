@@ -244,6 +244,7 @@ pub(super) static EXCLUDED: &[(&str, &str)] = &[
     ("Enrolment", "between agents"),
     ("Firewall.Report", "between agents"),
     ("MigrationSource", "between agents"),
+    ("NodeDisks.Prepare", "between agents"),
     ("Peer", "between agents"),
     ("PoolPeer", "between agents"),
     ("Raft", "between agents"),
