@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status};
 use super::Api;
 use super::node::unknown;
 use crate::access::Caller;
-use crate::host_networks::{self, Local, Wanted};
+use crate::host_networks::{self, Local, Membership, Wanted};
 
 const DEFAULT_BRIDGE: &str = "br0";
 
@@ -29,7 +29,8 @@ macro_rules! here {
                     let answer = client.$method(caller.request(message)?).await;
                     return answer.map_err(|status| node.peers().unreachable(id, &status));
                 }
-                (Local { name: node.name().to_string(), node: Some(node) }, message)
+                let member = Membership { id, store: node.store.clone() };
+                (Local { name: node.name().to_string(), node: Some(member) }, message)
             }
             Err(no_cluster) => {
                 let name = $api.config.as_ref().map(|config| {

@@ -3,7 +3,6 @@
 //! The record names the node, which makes it the cluster's lock on network changes. HA that an
 //! operator has disarmed is left to the operator.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::{Consistency, Txn};
@@ -11,21 +10,20 @@ use proto::record::{Disarm, DisarmedRecord, UnarmedRecord};
 use proto::{NodeId, Reason, keys};
 use tokio::time::{Instant, sleep};
 
-use super::{POLL, SETTLE_LIMIT, STARTING, inspect, trial};
+use super::{Membership, POLL, SETTLE_LIMIT, STARTING, inspect, trial};
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
-use crate::node::Node;
 use crate::store::json;
 
 const AUTHOR: &str = "a network change of node ";
 const TICK: Duration = Duration::from_secs(1);
 
-fn author(node: &Node) -> String {
+fn author(node: &Membership) -> String {
     format!("{AUTHOR}{}", node.id)
 }
 
 /// Returns when no lease can stop a VM or reset a node. After an error, [`arm_after_changes`] cleans up.
-pub(super) async fn for_change(node: &Node) -> Result<(), Failure> {
+pub(super) async fn for_change(node: &Membership) -> Result<(), Failure> {
     let at = Consistency::Linearizable;
     let present = node.store.record::<DisarmedRecord>(keys::HA_DISARMED, at).await?;
     let guard = match present {
@@ -69,14 +67,14 @@ pub(super) async fn for_change(node: &Node) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn is_lifted(node: &Node, id: NodeId) -> Result<bool, Failure> {
+async fn is_lifted(node: &Membership, id: NodeId) -> Result<bool, Failure> {
     let key = keys::unarmed(id);
     let record = node.store.record::<UnarmedRecord>(&key, Consistency::Linearizable).await?;
     Ok(record.is_some_and(|record| record.value.done))
 }
 
 /// Arms HA again when this node's change has ended, also by a reboot. Never returns.
-pub async fn arm_after_changes(node: Arc<Node>) {
+pub async fn arm_after_changes(node: Membership) {
     loop {
         sleep(TICK).await;
         let read = node.store.record::<DisarmedRecord>(keys::HA_DISARMED, Consistency::Stale).await;

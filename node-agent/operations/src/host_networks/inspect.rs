@@ -13,9 +13,8 @@ use proto::{Reason, keys};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::POLL;
+use super::{Membership, POLL};
 use crate::failure::Failure;
-use crate::node::Node;
 
 const RUN_LIMIT: Duration = Duration::from_secs(30);
 const REACH_LIMIT: Duration = Duration::from_secs(3);
@@ -79,7 +78,7 @@ fn files() -> Result<BTreeMap<String, String>, Failure> {
 }
 
 /// The address at which the cluster reaches this node, if one of its interfaces has it.
-pub(super) async fn own_address(node: &Node, host: &Host) -> Option<IpAddr> {
+pub(super) async fn own_address(node: &Membership, host: &Host) -> Option<IpAddr> {
     let own = node.cluster().members().into_iter().find(|member| member.node_id == node.id)?;
     let resolved: Vec<SocketAddr> = lookup_host(own.api_address).await.ok()?.collect();
     resolved.iter().map(SocketAddr::ip).find(|ip| host.has_address(*ip))
@@ -90,7 +89,7 @@ pub(super) async fn reaches(member: &Member) -> bool {
     matches!(timeout(REACH_LIMIT, TcpStream::connect(member.api_address.clone())).await, Ok(Ok(_)))
 }
 
-pub(super) async fn check_cluster(node: &Node) -> Result<(), String> {
+pub(super) async fn check_cluster(node: &Membership) -> Result<(), String> {
     let mut others = node.cluster().members();
     others.retain(|member| member.node_id != node.id);
     let reached = join_all(others.iter().map(reaches)).await;

@@ -8,18 +8,18 @@ mod inspect;
 mod trial;
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::Cluster;
 use host_network::{Change, DOCUMENT, Document, Refusal};
-use proto::{Reason, v1};
+use proto::{NodeId, Reason, v1};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 pub use self::disarm::arm_after_changes;
 use self::trial::State;
 use crate::failure::Failure;
-use crate::node::Node;
+use crate::store::Store;
 
 const DEFAULT_CONFIRM_S: u32 = 120;
 const CONFIRM_S_MAX: u32 = 3600;
@@ -39,7 +39,19 @@ pub enum Wanted {
 /// This node. It may not belong to a cluster yet.
 pub struct Local {
     pub name: String,
-    pub node: Option<Arc<Node>>,
+    pub node: Option<Membership>,
+}
+
+/// This node in its cluster.
+pub struct Membership {
+    pub id: NodeId,
+    pub store: Store,
+}
+
+impl Membership {
+    fn cluster(&self) -> &Cluster {
+        self.store.cluster()
+    }
 }
 
 fn refused(reason: Reason) -> impl Fn(Refusal) -> Failure {
