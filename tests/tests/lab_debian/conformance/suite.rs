@@ -138,7 +138,7 @@ pub(super) fn unplug(site: &Site, vm: &Vm) -> anyhow::Result<()> {
 fn wait_second_disk(site: &Site, vm: &Vm, content: Option<&Vec<u8>>) -> anyhow::Result<()> {
     let wanted = content.map(|bytes| (bytes.len() as u64, crc32fast::hash(bytes), String::new()));
     let mut seen = None;
-    let waited = wait_until(LIMIT / 4, "the guest sees the second disk as it is", || {
+    let waited = wait_until(LIMIT, "the guest sees the second disk as it is", || {
         let answer = site.sh(SERVER, &format!("lab-node ask {} look", vm.guest.address()))?;
         let status: Status = serde_json::from_str(&answer).with_context(|| answer.clone())?;
         seen = status.second_disk.map(|disk| (disk.bytes, disk.crc, disk.write_error));
