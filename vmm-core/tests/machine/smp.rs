@@ -166,6 +166,8 @@ fn only_q35_2_without_hot_plug_has_more_than_64_vcpus() {
     let image = image(|a| {
         let (mut come, mut rest) = (a.create_label(), a.create_label());
         part(a, come)?;
+        // KVM's table of APIC IDs can lack the newest vCPU until some local APIC changes, as the first INIT makes one.
+        start(a, 1)?;
         // The last of two sockets with 127 cores.
         start(a, 254)?;
         print(a, b'!')?;
