@@ -247,7 +247,9 @@ def test_a_grant_does_not_allow_host_hardware(site, key, line, value):
 
 def test_a_grant_does_not_change_the_rom_of_a_card(cluster, site):
     cluster.put("mappings.toml", '[mappings.gpu]\nkind = "pci"\nid = "1002:73bf"\n')
-    cluster.create_vm("card", 'machine = "q35-2"\ntags = ["ann"]\npci = [{ mapping = "gpu", rom = "none" }]')
+    cluster.create_vm("card", 'machine = "q35-2"\ntags = ["ann"]')
+    # A new VM would need a node that has the card.
+    cluster.ctl("vm", "set", "card", 'pci[+].mapping="gpu"', 'pci[0].rom="none"')
     for card in ({"mapping": "gpu"}, {"mapping": "gpu", "rom": "other.rom"}):
         refused(patch(site.ann, "card", pci=[card]), "`rom`")
     patch(site.ann, "card", pci=[]).raise_for_status()
