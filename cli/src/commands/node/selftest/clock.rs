@@ -33,7 +33,7 @@ impl Reading {
 }
 
 impl Lead {
-    /// A guest's clock stands still while a migration pauses the guest.
+    /// A guest's clock stops while a migration pauses the guest.
     fn is_tolerable(self, paused_ms: u64) -> bool {
         let allowed_ms = TOLERANCE_MS + self.error_ms + if self.ms < 0 { paused_ms } else { 0 };
         self.ms.unsigned_abs() <= allowed_ms
@@ -58,7 +58,7 @@ pub(super) fn offset(guest: Reading, node: Reading, paused_ms: u64) -> Result<Le
 /// What the guest's clock has gained in a migration with this downtime.
 pub(super) fn step(before: Reading, after: Reading, paused_ms: u64) -> Result<Lead, String> {
     if after.unix_ms <= before.unix_ms {
-        return Err("the guest's clock went backwards or stood still".to_owned());
+        return Err("the guest's clock went backwards or stopped".to_owned());
     }
     let lead = after.lead_over(before);
     if !lead.is_tolerable(paused_ms) {
