@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::time::Duration;
 
 use vm_memory::{Address, GuestMemoryBackend, GuestMemoryRegion, MmapRegion};
 
@@ -17,6 +18,12 @@ const SWAPPED: u64 = 1 << 62;
 const ENTRY_BYTES: usize = 8;
 /// Pages that are looked up in one read.
 const CHUNK_PAGES: usize = 8192;
+
+/// How long the other side may take to look through its page map for `memory`, in which it sends and reads nothing: a second
+/// for each 4 GiB. The kernel writes an entry for every page, touched or not.
+pub(super) fn scan_limit(memory: &GuestMemory) -> Duration {
+    Duration::from_secs(memory.iter().map(GuestMemoryRegion::len).sum::<u64>() >> 32)
+}
 
 /// An open `/proc/self/pagemap`. A jailed process opens it before it gives up its privileges.
 #[derive(Debug)]

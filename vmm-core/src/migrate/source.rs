@@ -272,8 +272,11 @@ impl<'a> Session<'a> {
     }
 
     fn patience(&self) -> Patience<'a> {
-        let patience = Patience::new(self.options.stall_limit, &self.options.cancel);
-        Patience { until: self.until, ..patience }
+        let mut limit = self.options.stall_limit;
+        if self.acknowledged == 0 {
+            limit = limit.saturating_add(super::pagemap::scan_limit(self.vm.memory()));
+        }
+        Patience { limit, cancel: &self.options.cancel, until: self.until }
     }
 
     /// Precopy and stop-and-copy. Sets `paused` when it pauses the VM.
@@ -450,7 +453,7 @@ impl<'a> Session<'a> {
         let mut payload = Vec::new();
         let doing = "waiting for the target to acknowledge a round";
         // The target may still have to look through zero pages: at least 1 GiB a second.
-        let limit = self.options.stall_limit + Duration::from_secs(pages.bytes() >> 30);
+        let limit = self.patience().limit + Duration::from_secs(pages.bytes() >> 30);
         let patience = Patience { limit, ..self.patience() };
         wire::receive(self.control.as_mut(), &mut payload, &[Kind::RoundAck], patience, doing)?;
         let expected = Tally { round: self.round_number(), state_crc: 0, pages: self.pages };

@@ -248,6 +248,9 @@ impl Session<'_> {
         let requests = if post_copy { data.pop() } else { None };
         let mut fillers: Vec<Filler> = data.iter().map(|_| Filler::default()).collect();
         let mut untouched = self.untouched(vm.memory());
+        // Until memory comes, which is after the source has looked through its page map.
+        let scan = super::pagemap::scan_limit(vm.memory());
+        self.patience.limit = self.patience.limit.saturating_add(scan);
         while !self.receive_round(vm.memory(), &mut untouched, &mut data, &mut fillers)? {
             let tally = Tally { round: self.rounds, state_crc: 0, pages: self.pages };
             wire::send(self.control, Kind::RoundAck, &tally.encode(), self.patience)?;
@@ -414,6 +417,7 @@ impl Session<'_> {
         self.disks.sync()?;
         if memory_came.load(Ordering::Relaxed) {
             *untouched = None;
+            self.patience.limit = self.options.stall_limit;
         }
         let is_last = ends.first().is_some_and(|end| end.is_last);
         let mut pages = 0_u64;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use vm_memory::{Bytes, GuestMemoryBackend};
+use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend};
+use vmm_core::memory::GuestMemory;
 use vmm_core::migrate::{
     Commit, DirtyPages, MigrationVm, Pagemap, Phase, SourceError, SourceOptions, TargetOptions,
 };
@@ -95,6 +96,26 @@ fn unused_memory_costs_neither_bytes_nor_memory() {
         }
         vm.resume().unwrap();
     }
+}
+
+#[test]
+fn the_target_waits_while_the_source_looks_through_much_memory() {
+    let large = || GuestMemory::from_ranges(&[(GuestAddress(0), 32 << 30)]).unwrap();
+    let vm = FakeVm::new(large());
+    vm.memory().write_obj(7_u64, GuestAddress(31 << 30)).unwrap();
+    let pagemap = Some(Arc::new(Pagemap::open().unwrap()));
+    let stall_limit = Duration::from_secs(3);
+    let options = (
+        &SourceOptions { pagemap: pagemap.clone(), ..source_options() },
+        &TargetOptions { pagemap, stall_limit, ..target_options() },
+    );
+    let mut silence = stall_limit + Duration::from_secs(1);
+    let mut hooks = Hooks::committing();
+    hooks.on_progress = Box::new(move |_| std::thread::sleep(std::mem::take(&mut silence)));
+    let (migrated, ready) =
+        migrate_over(sides(), &vm, FakeIncoming::new(large()), options, &mut hooks);
+    migrated.unwrap();
+    assert_eq!(ready.unwrap().vm.memory.read_obj::<u64>(GuestAddress(31 << 30)).unwrap(), 7);
 }
 
 /// A guest whose pages hold one word each, over a link that carries 8 MiB in a second.
