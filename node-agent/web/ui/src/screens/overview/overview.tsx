@@ -11,6 +11,7 @@ import { connected } from "../../live/connection";
 import { USAGE_MS, useHa, useNodes, usePools, useTasks, useVms } from "../../live/lists";
 import { can, readOnly, session } from "../../session";
 import { useJobs } from "../backups/data";
+import { CREATE_PAGE } from "../vms/parts";
 import { ClusterCapacity, NodeTable, QuotaUse, VmCount } from "./capacity";
 import { findings, type Finding } from "./findings";
 import { Losses } from "./losses";
@@ -96,7 +97,7 @@ export function Overview() {
         }
       >
         {!readOnly.value && (can("Vms.Create") || !!me?.create_tags.length) && (
-          <Button variant="primary" icon={Plus} href="/create">
+          <Button variant="primary" icon={Plus} href={CREATE_PAGE}>
             Create VM
           </Button>
         )}
