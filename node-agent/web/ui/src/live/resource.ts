@@ -155,3 +155,22 @@ export function useResource<T>(path: string | false | undefined, { everyMs }: { 
   const state = entry?.state.value;
   return { data: state?.data as T | undefined, error: state?.error, reload: entry?.reload ?? (() => undefined) };
 }
+
+/** `useResource` for a number of paths that can change. */
+export function useResources<T>(paths: readonly string[], { everyMs }: { everyMs?: number } = {}): Resource<T>[] {
+  const used = useMemo(() => paths.map(entryOf), [paths.join(" ")]);
+  useLayoutEffect(() => {
+    const user = { everyMs };
+    for (const entry of used) {
+      entry.users.add(user);
+      if (entry.users.size === 1) entry.reload();
+    }
+    return () => {
+      for (const entry of used) entry.users.delete(user);
+    };
+  }, [used, everyMs]);
+  return used.map((entry) => {
+    const { data, error } = entry.state.value;
+    return { data: data as T | undefined, error, reload: entry.reload };
+  });
+}

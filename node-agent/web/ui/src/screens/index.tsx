@@ -1,9 +1,11 @@
-import { LayoutDashboard, ListChecks } from "lucide-preact";
+import { Compass, LayoutDashboard, ListChecks } from "lucide-preact";
 import type { Route } from "../router";
 import { can } from "../session";
 import type { Area } from "./area";
 import { backups } from "./backups";
 import { cluster } from "./cluster";
+import { GuidePage } from "./guide/guide";
+import { mayUseGuide } from "./guide/visibility";
 import { Overview } from "./overview/overview";
 import { TaskList } from "./tasks/list";
 import { TaskPage } from "./tasks/task";
@@ -23,6 +25,12 @@ const general: Area = {
       nav: { label: "Tasks", icon: ListChecks, section: "", order: 30 },
     },
     { path: "/tasks/:id", render: ({ id = "" }) => <TaskPage key={id} id={id} />, allowed: () => can("Tasks.List") },
+    {
+      path: "/guide",
+      render: () => <GuidePage />,
+      allowed: mayUseGuide,
+      nav: { label: "Setup guide", icon: Compass, section: "Administration", order: 55 },
+    },
   ],
 };
 

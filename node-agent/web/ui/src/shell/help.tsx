@@ -36,6 +36,7 @@ const PAGES = [
   ["/settings/certificates", "how-to/web.html#certificates"],
   ["/settings/upgrade", "how-to/upgrading.html"],
   ["/settings", "how-to/configuration.html"],
+  ["/guide", "how-to/web.html#setup-guide"],
   ["/reference", "reference/rest.html"],
 ] as const;
 

@@ -105,14 +105,14 @@ const command = (job: Values, replace: boolean) =>
   );
 
 /** Creates a job, or changes `job`. */
-export const setJob = (job?: BackupJob) =>
+export const setJob = (job?: BackupJob, preset: Partial<Values> = {}) =>
   action<Values>({
     label: job ? "Edit" : "Create job",
     title: job ? `Edit job ${job.name}` : "Create a backup job",
     submit: job && "Save",
     icon: job ? Pencil : Plus,
     needs: "Backups.CreateJob",
-    initial: valuesOf(job),
+    initial: { ...valuesOf(job), ...preset },
     form: (form) => <JobFields form={form} isNew={!job} />,
     valid: ({ repo, all, configuration, vms, tags }) =>
       !!repo && (all || configuration || vms.length + tags.length > 0),

@@ -101,7 +101,7 @@ function requestOf({ name, kind, mtu, subnet, subnet6, domain, nat, encrypt, bri
   return { network: { ...common, bridge, uplink, uplinks, vlan: numberOrAbsent(more.vlan) }, force: more.force };
 }
 
-export const createNetwork = () =>
+export const createNetwork = (preset: Partial<Values> = {}) =>
   action<Values>({
     label: "Create network",
     icon: Plus,
@@ -110,6 +110,7 @@ export const createNetwork = () =>
       ...{ name: "", kind: "bridge", mtu: NaN },
       ...{ bridge: "hfbr0", uplink: "", uplinks: {}, vlan: NaN, force: false },
       ...{ subnet: "", subnet6: "", domain: "", nat: true, reach_storage: false, encrypt: false },
+      ...preset,
     },
     form: (form) => <NetworkFields form={form} />,
     command: (values) =>

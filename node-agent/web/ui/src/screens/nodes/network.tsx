@@ -18,9 +18,9 @@ const TRIAL =
   "The node is offline for a few seconds. The change is rolled back unless you confirm it within 2 minutes.";
 
 const command = (node: string, ...words: string[]) => clusterctl("node", "network", words, "--node", node);
-const isOpen = ({ change }: HostNetwork) => ["applying", "pending", "finishing"].includes(change);
+export const isOpen = ({ change }: HostNetwork) => ["applying", "pending", "finishing"].includes(change);
 
-const bridge = (network: HostNetwork, port: HostInterface) =>
+export const bridge = (network: HostNetwork, port: HostInterface) =>
   action({
     label: "Bridge",
     title: `Put ${port.name} into a bridge`,
@@ -50,7 +50,7 @@ const edit = (network: HostNetwork) =>
     run: ({ document }) => api.put(url`/nodes/${network.node}/network`, { document }),
   });
 
-const decide = ({ node }: HostNetwork) => [
+export const decide = ({ node }: HostNetwork) => [
   action({
     label: "Confirm",
     title: `Confirm the network of ${node}`,

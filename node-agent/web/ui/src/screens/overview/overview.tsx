@@ -11,6 +11,7 @@ import { connected } from "../../live/connection";
 import { USAGE_MS, useHa, useNodes, usePools, useTasks, useVms } from "../../live/lists";
 import { can, readOnly, session } from "../../session";
 import { useJobs } from "../backups/data";
+import { PinnedGuide } from "../guide/guide";
 import { CREATE_PAGE } from "../vms/parts";
 import { ClusterCapacity, NodeTable, QuotaUse, VmCount } from "./capacity";
 import { findings, type Finding } from "./findings";
@@ -102,6 +103,7 @@ export function Overview() {
           </Button>
         )}
       </PageHeader>
+      <PinnedGuide />
       <div class="grid small">
         <VmCount vms={vms.data?.vms} />
         {wholeCluster && <ClusterCapacity nodes={nodes.data?.nodes ?? []} pools={pools.data?.pools ?? []} />}

@@ -234,7 +234,8 @@ function PoolFields({ form }: { form: Form<Values> }) {
   );
 }
 
-export const createPool = () =>
+/** `preset` replaces initial values. With `stay`, the new pool's page is not opened. */
+export const createPool = ({ preset, stay }: { preset?: Partial<Values>; stay?: boolean } = {}) =>
   action<Values, Pool>({
     label: "Create pool",
     icon: Plus,
@@ -250,6 +251,7 @@ export const createPool = () =>
       encrypt: true,
       thin: true,
       create: false,
+      ...preset,
     },
     form: (form) => <PoolFields form={form} />,
     command: (values) =>
@@ -280,6 +282,6 @@ export const createPool = () =>
     done: ({ name, warnings }) => {
       if (warnings.length > 0)
         toast({ title: `Not every node can use ${name}`, tone: "warn", body: warnings.join("; ") });
-      navigate(url`/storage/${name}`);
+      if (!stay) navigate(url`/storage/${name}`);
     },
   });

@@ -9,6 +9,7 @@ import { Card } from "../../../components/layout";
 import { ErrorNotice } from "../../../components/states";
 import { useNetworks, usePools } from "../../../live/lists";
 import { useResource } from "../../../live/resource";
+import { query } from "../../../router";
 import { can, session } from "../../../session";
 import { isOverlay } from "../../networks/overlay";
 import { hashPassword } from "../crypt";
@@ -27,6 +28,7 @@ const DEFAULT_NETWORK = "default";
 /** The tags of which a self-service user's VM needs one. */
 const ownTags = () => (can("Vms.Create") ? [] : (session.value?.create_tags ?? []));
 
+/** The address can choose the pool, the network and HA, as the setup guide does. */
 const initial = (iso: boolean) => ({
   from: iso ? "Pool" : "Catalogue",
   reference: "",
@@ -40,12 +42,12 @@ const initial = (iso: boolean) => ({
   cpus: 2,
   memory: "2GiB",
   disk: iso ? "32GiB" : "20GiB",
-  pool: "",
-  network: "",
+  pool: query("pool"),
+  network: query("network"),
   vlan: NaN,
   os: iso ? "linux" : "",
   firmware: "bios",
-  ha: false,
+  ha: query("ha") === "true",
   start: true,
   guest: guestValues(),
 });
