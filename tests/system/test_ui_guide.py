@@ -1,6 +1,5 @@
 """The web UI's setup guide, in Chromium against real agents."""
 
-import shlex
 import tomllib
 
 import pytest
@@ -44,11 +43,11 @@ def expect_done(page, count):
 def add_node(ui, number):
     dialog = open_dialog(ui.page, "Add nodes", "Add node")
     button(dialog, "Create token").click()
-    expect(button(dialog, "Copy join command")).to_be_visible()
     node = Node(ui.cluster.folder, number)
     ui.cluster.nodes.append(node)
     node.start()
-    node.ctl(*shlex.split(dialog.locator("pre").first.inner_text())[1:])
+    button(dialog, "Copy token").click()
+    node.ctl("cluster", "join", ui.page.evaluate("navigator.clipboard.readText()"))
     button(dialog, "Close").click()
 
 

@@ -19,7 +19,12 @@ import type { Step } from "./step";
 /** The fewest voters that keep a quorum when one fails. */
 export const VOTERS = 3;
 
-export const sharedPool = (pools: Pool[]) => pools.find((pool) => KINDS[pool.kind]?.shared);
+/** The first pool that can hold the disks of HA VMs. */
+export const sharedPool = (pools: Pool[]) =>
+  pools.find((pool) => {
+    const kind = KINDS[pool.kind];
+    return kind?.shared && !("unfenced" in kind);
+  });
 
 export function nodesStep(members: Member[]): Step {
   const done = members.filter((member) => member.voter).length >= VOTERS;

@@ -15,7 +15,7 @@ import { action, type Action } from "../../actions/action";
 import { clusterctl } from "../../actions/command";
 import { api, url } from "../../api/client";
 import type { CreateTokenResponse, FenceNodeResponse, Node, TestFencingResponse } from "../../api/schema";
-import { CodeBlock } from "../../components/code";
+import { CodeBlock, CopyButton } from "../../components/code";
 import { editDocument } from "../../components/editor";
 import { NameField } from "../../components/fields";
 import { CheckField, SelectField } from "../../components/form";
@@ -49,9 +49,12 @@ export const joinNode = () =>
     run: ({ ttl }) => api.post("/cluster/join-tokens", { ttl_s: LIFETIMES[ttl] }),
     result: ({ token, expires_unix_s }) => (
       <ol class="steps">
-        <li>Install Holdfast on the new machine, and start its agent.</li>
         <li>
-          Run this there as root before {dateTime(1000 * expires_unix_s)}. Keep the token secret.
+          Install Holdfast on the new machine. The token is secret, and expires on {dateTime(1000 * expires_unix_s)}.
+        </li>
+        <li>
+          Give the token to the installer: <CopyButton text={token} label="Copy token" />
+          <p>On a machine that is installed already, run this as root instead.</p>
           <CodeBlock text={clusterctl("cluster", "join", token)} copyLabel="Copy join command" />
         </li>
         <li>The node appears in the list when it has joined.</li>
