@@ -77,6 +77,7 @@ def test_the_only_nic_becomes_a_bridge_and_unconfirmed_changes_roll_back(site):
     wait_route("192.0.2.254 dev br0")
     assert site.json("ha", "status")["disarmed"] == "freeze"
     assert "in progress" in refusal(*bridge)
+    assert "network change of n2 is in progress" in refusal("ha", "arm")
     assert interfaces.read_text() == INTERFACES
     shown = site.json("node", "network", "confirm", "--node", "n2")
     links = {link["name"]: link for link in shown["interfaces"]}
@@ -92,10 +93,14 @@ def test_the_only_nic_becomes_a_bridge_and_unconfirmed_changes_roll_back(site):
     site.admin.put(path, json={"document": document.replace(".254", ".253")}).raise_for_status()
     wait_route("192.0.2.253 dev br0")
     assert "192.0.2.253 does not answer" in refusal("node", "network", "confirm", "--node", "n2")
+    # An operator who takes the disarming over cannot arm HA either.
+    site.ctl("ha", "disarm")
+    assert "network change of n2 is in progress" in refusal("ha", "arm")
 
     # A power cut in the middle of that change.
     node.kill()
     node.start()
     wait_route("192.0.2.254 dev br0")
+    wait("HA can be armed", lambda: site.ctl("ha", "arm", check=False).returncode == 0)
     wait_armed()
     assert site.admin.get(path).json()["document"] == document

@@ -65,6 +65,8 @@ pub const HA_UNARMED: &str = "status/ha/unarmed/";
 pub const HA_HOLDERS: &str = "status/ha/holders/";
 /// Nodes that go down as planned and take no VM any more: a record each.
 pub const HA_CLOSED: &str = "status/ha/closed/";
+/// Nodes with an unconfirmed change of their own network: an empty record each.
+pub const NETWORK_CHANGES: &str = "status/network-changes/";
 /// All records of the system.
 pub const STATUS: &str = "status/";
 /// The cluster's feature level; absent at level 0.
@@ -241,6 +243,12 @@ pub fn power(node: NodeId) -> String {
 #[must_use]
 pub fn unarmed(node: NodeId) -> String {
     format!("{HA_UNARMED}{node}")
+}
+
+/// Exists while a change of the node's own network can still be rolled back.
+#[must_use]
+pub fn network_change(node: NodeId) -> String {
+    format!("{NETWORK_CHANGES}{node}")
 }
 
 /// Which machine holds a node's lease.

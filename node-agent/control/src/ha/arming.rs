@@ -24,7 +24,7 @@ use std::time::Duration;
 use cluster::{Consistency, Txn, TxnOutcome};
 use futures::StreamExt as _;
 use proto::record::{Disarm, DisarmedRecord, UnarmedRecord};
-use proto::{Revision, keys};
+use proto::{Reason, Revision, keys};
 use tonic::Status;
 
 use crate::failure::Failure;
@@ -48,9 +48,30 @@ pub async fn set_disarmed(store: &Store, mode: Disarm, by: String) -> Result<(),
 }
 
 /// Has HA act again, and the leases bind: each node says when its does.
+///
+/// Refused while a node that is not fenced can still roll a network change back, which would outlast its lease.
 pub async fn set_armed(store: &Store, by: &str) -> Result<(), Failure> {
+    let (cluster, at) = (store.cluster(), Consistency::Linearizable);
+    let fenced = store.fenced(at).await?;
+    let mut members = cluster.members();
+    members.retain(|member| !fenced.contains_key(&member.node_id));
+    let mut txn = Txn::new();
+    for member in members {
+        let key = keys::network_change(member.node_id);
+        if cluster.get(&key, at).await?.0.is_some() {
+            let name = member.name;
+            let cause = format!("a network change of {name} is in progress, so HA stays disarmed");
+            return Err(Failure::new(Reason::WrongState, cause).with_remedy(format!(
+                "confirm it or roll it back; if the node is lost, switch it off and run \
+                 `clusterctl node fence {name} --yes-it-is-off` first"
+            )));
+        }
+        txn = txn.if_absent(key);
+    }
+    if !cluster.txn(txn.delete(keys::HA_DISARMED)).await?.committed() {
+        return Err(Failure::contended("the state of HA"));
+    }
     tracing::warn!(by, "HA is armed");
-    store.cluster().txn(Txn::new().delete(keys::HA_DISARMED)).await?;
     Ok(())
 }
 
