@@ -79,6 +79,14 @@ def test_the_only_nic_becomes_a_bridge_and_unconfirmed_changes_roll_back(site):
     assert "in progress" in refusal(*bridge)
     assert "network change of n2 is in progress" in refusal("ha", "arm")
     assert interfaces.read_text() == INTERFACES
+    own_document = node.folder / "etc/holdfast/network.toml"
+    own_document.parent.mkdir(exist_ok=True)
+    for file, edit in [(own_document, "# mine\n"), (interfaces, INTERFACES + "auto eth1\n")]:
+        file.write_text(edit)
+        assert f"{file.name} was edited" in refusal("node", "network", "confirm", "--node", "n2")
+        assert file.read_text() == edit
+        file.unlink()
+    interfaces.write_text(INTERFACES)
     shown = site.json("node", "network", "confirm", "--node", "n2")
     links = {link["name"]: link for link in shown["interfaces"]}
     assert (links["br0"]["addresses"], links["br0"]["mac"]) == (["192.0.2.2/24"], "02:00:00:00:00:02")

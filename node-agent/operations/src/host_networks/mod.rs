@@ -4,6 +4,7 @@
 //! Invariant: only [`change`] starts that script. Nothing here touches the network by itself.
 
 mod disarm;
+mod edits;
 mod inspect;
 mod trial;
 
@@ -137,6 +138,7 @@ async fn start(
     let seconds = seconds.filter(|_| is_changed);
     if let Some(seconds) = seconds {
         trial::require_systemd()?;
+        edits::remember(&host, &mut change)?;
         if let Some(node) = &local.node {
             disarm::for_change(node).await?;
         }
@@ -183,6 +185,7 @@ pub async fn confirm(local: &Local) -> Result<v1::HostNetwork, Failure> {
     if let Some(node) = &local.node {
         inspect::check_cluster(node).await.map_err(not_yet)?;
     }
+    edits::require_none().await?;
     if !trial::decide("confirm") {
         return Err(nothing_pending(local));
     }
