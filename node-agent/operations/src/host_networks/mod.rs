@@ -193,14 +193,26 @@ pub async fn confirm(local: &Local) -> Result<v1::HostNetwork, Failure> {
     while trial::state().is_open() && Instant::now() < end {
         sleep(POLL).await;
     }
-    if trial::state() != State::Confirmed {
-        let cause = format!("the change was not saved: {}", trial::read("log").trim());
-        return Err(
-            Failure::new(Reason::Internal, cause).with_remedy("see `clusterctl node network show`")
-        );
-    }
+    require_saved(trial::state(), &trial::read("log"))?;
     tracing::info!("the change of the host's network is confirmed");
     show(local).await
+}
+
+/// Judges the state in which the wait after a confirmation has ended.
+fn require_saved(state: State, log: &str) -> Result<(), Failure> {
+    match state {
+        State::Confirmed => Ok(()),
+        State::Applying | State::Pending | State::Finishing => {
+            let cause = "the change is confirmed, and the node is still saving it";
+            Err(Failure::new(Reason::WrongState, cause)
+                .with_remedy("do not reboot until `clusterctl node network show` says `confirmed`"))
+        }
+        State::None | State::RolledBack => {
+            let cause = format!("the change was not saved: {}", log.trim());
+            Err(Failure::new(Reason::Internal, cause)
+                .with_remedy("see `clusterctl node network show`"))
+        }
+    }
 }
 
 pub async fn roll_back(local: &Local) -> Result<v1::HostNetwork, Failure> {
@@ -226,4 +238,19 @@ fn nothing_pending(local: &Local) -> Failure {
     let cause = format!("no network change of {} awaits confirmation", local.name);
     Failure::new(Reason::NothingToConfirm, cause)
         .with_remedy("it was confirmed or rolled back; see `clusterctl node network show`")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_commit_is_not_reported_as_a_failed_one() {
+        assert!(require_saved(State::Confirmed, "").is_ok());
+        let slow = require_saved(State::Finishing, "").unwrap_err();
+        assert_eq!(slow.reason(), Reason::WrongState);
+        assert!(slow.cause().contains("still saving"), "{slow}");
+        let failed = require_saved(State::RolledBack, "No space left\n").unwrap_err();
+        assert_eq!(failed.cause(), "the change was not saved: No space left");
+    }
 }
