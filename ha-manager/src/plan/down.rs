@@ -72,7 +72,9 @@ impl<'a> Planner<'a> {
 
     fn plan_start(&mut self, name: &'a Name, vm: &'a VmView) {
         let placement = &vm.placement;
-        if placement.phase == Phase::Frozen && !self.thaws(name, vm) {
+        if placement.phase == Phase::Frozen
+            && (!self.thaws(name, vm) || self.waits_for_frozen(name, vm))
+        {
             return;
         }
         if self.has_no_place_for_its_like(name, vm) {
@@ -159,6 +161,23 @@ impl<'a> Planner<'a> {
                 false
             }
         }
+    }
+
+    /// VMs that went down together return in order, also if their nodes boot minutes apart. The wait
+    /// ends with the other VM's frozen limit.
+    fn waits_for_frozen(&mut self, name: &'a Name, vm: &VmView) -> bool {
+        let state = self.state();
+        let will_thaw = |before: &VmView| {
+            let owner = state.nodes.get(&before.placement.owner);
+            let is_clear = owner.and_then(|it| it.record.absence).is_some_and(|it| it.clear);
+            before.placement.phase == Phase::Frozen
+                && before.wanted()
+                && (is_clear || self.is_at_its_owner(before))
+        };
+        let first = vm.wishes.after.iter().find(|it| state.vms.get(*it).is_some_and(will_thaw));
+        let Some(first) = first else { return false };
+        self.note(name, format!("waits for {first}, which is frozen too"), BTreeMap::new());
+        true
     }
 
     /// A frozen VM of a node that is here: its process may be there still.

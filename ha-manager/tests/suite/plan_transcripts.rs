@@ -57,6 +57,18 @@ fn a_vm_that_ha_looks_after_once_its_node_is_down_as_planned_is_frozen() {
 }
 
 #[test]
+fn frozen_vms_return_in_their_start_order() {
+    let vms = "vm db on node2 frozen ha\nvm web on node1 frozen ha after=db";
+    let mut cluster = Cluster::new(&format!("node1 alive\nnode2 unknown shutdown clear\n{vms}"));
+    assert!(cluster.actions().is_empty());
+    assert!(cluster.explain("web").why.contains("waits for db"));
+    cluster.add("node2 alive");
+    assert_eq!(cluster.actions(), ["start db g3 r40 on node2"]);
+    cluster.add("vm db on node2 started ha");
+    assert_eq!(cluster.actions(), ["start web g3 r40 on node1"]);
+}
+
+#[test]
 fn nothing_is_said_to_run_on_a_node_that_is_down_as_planned() {
     for (flags, then) in [("", "waits for that node"), ("ha ignored", "clusterctl ha manage")] {
         let node = "node1 alive\nnode2 unknown shutdown clear";
