@@ -104,6 +104,7 @@ fn main() -> codegen::Result<()> {
     let files = [
         "audit",
         "backups",
+        "cluster_shutdown",
         "config",
         "display",
         "firewall",

@@ -9,6 +9,7 @@
 //!                                          ── owner::committed ─► started (generation + 1)
 //! started ── begin_relocation ─► relocating ─ owner::handed_over ► starting (generation + 1)
 //! stopped, error, unplaceable ── begin_restore ──► stopped (generation + 1, locked)
+//! starting, started ── park ──► frozen; if HA ignores the VM: starting (generation + 1)
 //! ```
 //!
 //! The other changes of phase are in [`crate::owner`] (a process started or ended), [`crate::edit`]
@@ -105,6 +106,21 @@ pub fn finish_stop(placement: &mut Placement) {
 pub fn abort_stop(placement: &mut Placement) {
     placement.phase = Phase::Started;
     ask(placement, Requested::Started);
+}
+
+/// Prepares the return of a VM that was shut down with the whole cluster. It must have no process.
+///
+/// Returns false if the placement needs no change: a VM without HA restarts as after a power cut.
+pub fn park(placement: &mut Placement) -> bool {
+    match (placement.phase, placement.requested) {
+        (Phase::Starting | Phase::Started, Requested::Started) if placement.ha => {
+            placement.phase = Phase::Frozen;
+        }
+        // Its node would find it lost, and leave it stopped.
+        (Phase::Started, Requested::Ignored) => start(placement, placement.owner),
+        _ => return false,
+    }
+    true
 }
 
 /// Marks a started VM as migrating to `target`. The owner stays until [`crate::owner::committed`].
@@ -218,6 +234,25 @@ mod tests {
         assert_eq!(vm, placement(Phase::Stopped, Requested::Ignored));
         start(&mut vm, OWNER);
         assert_eq!((vm.phase, vm.requested), (Phase::Starting, Requested::Ignored));
+    }
+
+    #[test]
+    fn only_vms_that_ran_are_parked() {
+        for (before, requested, after) in [
+            (Phase::Started, Requested::Started, Phase::Frozen),
+            (Phase::Starting, Requested::Started, Phase::Frozen),
+            (Phase::Started, Requested::Ignored, Phase::Starting),
+            (Phase::Stopped, Requested::Ignored, Phase::Stopped),
+            (Phase::Stopping, Requested::Stopped, Phase::Stopping),
+        ] {
+            let mut vm = placement(before, requested);
+            assert_eq!(park(&mut vm), before != after);
+            assert_eq!((vm.phase, vm.requested, vm.owner), (after, requested, OWNER));
+        }
+        assert!(!park(&mut Placement {
+            ha: false,
+            ..placement(Phase::Started, Requested::Started)
+        }));
     }
 
     #[test]

@@ -14,7 +14,7 @@ RANK = {"none": 0, "login": 1, "viewer": 2, "operator": 3, "admin": 4}
 # A user's own credentials: the service refuses another user's, whatever the access table says.
 OWN = re.compile(r"Sessions\.|Users\.(Show|SetPassword|\w+Totp|\w+Tokens?)$")
 # Should one of them ignore the unknown node's name, it would reset the machine that runs the tests.
-RESETS = {"Nodes.Reset", "Nodes.Shutdown", "HaOperations.Rehearse"}
+RESETS = {"Nodes.Reset", "Nodes.Shutdown", "HaOperations.Rehearse", "ClusterShutdown.Start"}
 
 
 def connect(cluster, path, secret, node=None):

@@ -23,6 +23,7 @@ ENDLESS = {"Config.Watch", "Monitoring.Events"}
 REACH_OUTSIDE = {
     "Nodes.Shutdown", "Nodes.Reset", "Nodes.TestFencing", "HaOperations.Rehearse", "Storage.CreatePool",
     "Storage.CreateNetwork", "Imports.CreateVm", "Notifications.Test", "Users.CheckRealm",
+    "ClusterShutdown.Start",
     "Firewall.AddRule", "Firewall.Update",
     "NodeDisks.CreatePool",
     "HostNetworks.Apply", "HostNetworks.Bridge", "HostNetworks.Confirm", "HostNetworks.Rollback",

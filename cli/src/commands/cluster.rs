@@ -5,6 +5,7 @@ mod ca;
 mod certificates;
 mod join;
 mod restore;
+mod shutdown;
 mod stopped;
 mod upgrade;
 mod verify;
@@ -127,6 +128,14 @@ pub(crate) enum Command {
     /// Stop the agent on this node before you run this command.
     #[command(after_help = stopped::REBUILD_HELP)]
     Rebuild(stopped::Rebuild),
+    /// Shut all guests down and power all nodes off
+    ///
+    /// Guests shut down in reverse start order, and nothing fails over. The VMs that ran start again
+    /// at power-on. Works without a quorum, and cannot be cancelled.
+    #[command(
+        after_help = "Examples:\n  clusterctl cluster shutdown --dry-run\n  clusterctl cluster shutdown --yes --limit 4min"
+    )]
+    Shutdown(shutdown::Shutdown),
     /// Transfer Raft leadership to another node
     #[command(
         after_help = "Examples:\n  clusterctl cluster transfer-leader\n  clusterctl cluster transfer-leader node2"
@@ -222,6 +231,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         }
         Command::Recover(command) => command.run(),
         Command::Rebuild(command) => command.run(),
+        Command::Shutdown(command) => shutdown::run(session, command).await,
         Command::TransferLeader { node } => {
             let moved = client.transfer_leader(v1::TransferLeaderRequest { node });
             let moved = session.call("transfer leadership", moved).await?;

@@ -6,6 +6,7 @@
 
 mod audit;
 mod backups;
+mod cluster_shutdown;
 mod config;
 mod display;
 mod fence;

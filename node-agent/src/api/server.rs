@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use proto::v1::audit_server::AuditServer;
 use proto::v1::backups_server::BackupsServer;
+use proto::v1::cluster_shutdown_server::ClusterShutdownServer;
 use proto::v1::config_server::ConfigServer;
 use proto::v1::displays_server::DisplaysServer;
 use proto::v1::firewall_server::FirewallServer;
@@ -69,6 +70,7 @@ fn client_routes(api: &Api, former: Option<Arc<dyn Former>>) -> Routes {
     Routes::new(MembershipServer::new(MembershipService { api: api.clone(), former }))
         .add_service(AuditServer::new(api.clone()))
         .add_service(BackupsServer::new(api.clone()))
+        .add_service(ClusterShutdownServer::new(api.clone()))
         .add_service(ConfigServer::new(api.clone()))
         .add_service(NodesServer::new(api.clone()))
         .add_service(VmsServer::new(api.clone()))

@@ -21,7 +21,7 @@ impl Guests {
 #[derive(Debug, Clone, Default)]
 pub struct Departure(std::sync::Arc<std::sync::Mutex<State>>);
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Default)]
 struct State {
     leaving: Option<AbsenceKind>,
     closed: bool,
@@ -33,6 +33,10 @@ struct State {
     suspended: Suspended,
     /// The agent is ending: the departure cannot be called off.
     is_final: bool,
+    /// This node's task of a `cluster shutdown`.
+    cluster_task: Option<String>,
+    /// That task needs the other nodes no more.
+    is_ready: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -61,7 +65,37 @@ impl Departure {
     }
 
     pub fn reopen(&self) {
-        self.state().closed = false;
+        let mut state = self.state();
+        state.closed &= state.cluster_task.is_some();
+    }
+
+    /// The whole cluster goes down: no VM starts here until the agent ends. `choose` gets the present
+    /// task, if there is one, and returns that or a new one. It must not use this departure.
+    pub fn with_cluster<E>(
+        &self,
+        choose: impl FnOnce(Option<&str>) -> Result<String, E>,
+    ) -> Result<String, E> {
+        let mut state = self.state();
+        let task = choose(state.cluster_task.as_deref())?;
+        state.cluster_task = Some(task.clone());
+        state.leaving = Some(AbsenceKind::Shutdown);
+        state.suspended = Suspended { ha: true, without_ha: true };
+        (state.closed, state.is_final) = (true, true);
+        Ok(task)
+    }
+
+    /// This node's task of a `cluster shutdown`.
+    pub fn cluster_task(&self) -> Option<String> {
+        self.state().cluster_task.clone()
+    }
+
+    /// The other nodes of a `cluster shutdown` may power off.
+    pub fn set_ready(&self) {
+        self.state().is_ready = true;
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.state().is_ready
     }
 
     /// It does not go after all, or is back.
@@ -160,5 +194,17 @@ mod tests {
         assert!(!departure.is_starting());
         departure.end();
         assert!(lets_start() && !departure.is_leaving());
+    }
+
+    #[test]
+    fn a_failed_node_reboot_does_not_undo_a_cluster_shutdown() {
+        let departure = Departure::default();
+        departure.arrived();
+        assert_eq!(departure.with_cluster(|_| Err("no task")), Err("no task"));
+        assert!(departure.permit().is_some());
+        departure.with_cluster(|_| Ok::<_, ()>("1-1".to_owned())).unwrap();
+        departure.reopen();
+        departure.end();
+        assert!(departure.permit().is_none() && departure.suspends(Step::Start, false));
     }
 }

@@ -99,7 +99,11 @@ pub(super) async fn clear_node(
     Ok(Left::Clear)
 }
 
-fn with(record: Option<NodeRecord>, kind: AbsenceKind, clear: bool) -> Option<NodeRecord> {
+pub(super) fn with(
+    record: Option<NodeRecord>,
+    kind: AbsenceKind,
+    clear: bool,
+) -> Option<NodeRecord> {
     let absence = Some(Absence { kind, clear });
     record.map(|record| NodeRecord { absence, ..record })
 }
@@ -241,7 +245,7 @@ async fn stay(machine: &Machine, shut_down: &[Name]) {
     machine.departure.end();
 }
 
-async fn go_down(kind: AbsenceKind) -> Result<(), Failure> {
+pub(super) async fn go_down(kind: AbsenceKind) -> Result<(), Failure> {
     let word = match kind {
         AbsenceKind::Reboot => "reboot",
         AbsenceKind::Shutdown => "poweroff",

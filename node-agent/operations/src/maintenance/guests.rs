@@ -34,14 +34,25 @@ pub(crate) async fn shut_down(
     log: impl Fn(String),
 ) -> Vec<Name> {
     machine.departure.suspend(guests);
-    let limit = machine.guest_shutdown;
+    let includes = move |_: &Name, ha: bool| guests.includes(ha);
+    shut_down_some(machine, includes, machine.guest_shutdown, log).await
+}
+
+/// As [`shut_down`], for the guests that `includes` accepts by their name and whether they have HA.
+/// The caller has suspended their starts.
+pub(super) async fn shut_down_some(
+    machine: &Machine,
+    includes: impl Fn(&Name, bool) -> bool,
+    limit: Duration,
+    log: impl Fn(String),
+) -> Vec<Name> {
     let until = Instant::now() + limit;
     let (mut begun, mut pending) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
         // Before the processes are listed: a start that ends in between is seen in one of the two.
-        let starting = is_starting(machine, guests);
+        let starting = is_starting(machine, &includes);
         let mut running = machine.supervisor.running();
-        running.retain(|vm| guests.includes(vm.ha));
+        running.retain(|vm| includes(&vm.name, vm.ha));
         for vm in &running {
             if (runs_guest(vm) || Instant::now() >= until) && begun.insert(vm.name.clone()) {
                 log(format!("shutting down {}, for at most {} s", vm.name, limit.as_secs()));
@@ -72,12 +83,12 @@ fn runs_guest(vm: &RunningVm) -> bool {
 }
 
 /// Whether the reconciler has begun a start that has no process yet.
-fn is_starting(machine: &Machine, guests: Guests) -> bool {
+fn is_starting(machine: &Machine, includes: &impl Fn(&Name, bool) -> bool) -> bool {
     machine.board.view().placements.iter().any(|(name, placement)| {
         let placement = &placement.value;
         placement.owner == machine.node_id
             && placement.phase == Phase::Starting
-            && guests.includes(placement.ha)
+            && includes(name, placement.ha)
             && machine.jobs.try_begin(name).is_none()
     })
 }

@@ -2,6 +2,7 @@
 //! test.
 
 pub mod absence;
+pub mod cluster_shutdown;
 pub mod crash;
 mod disk_copies;
 pub mod drain;

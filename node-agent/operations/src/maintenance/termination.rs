@@ -6,6 +6,8 @@
 //!                                  └─ reboot, power-off: HA VMs leave, other guests shut down
 //! ```
 //!
+//! During a `cluster shutdown`, the agent only waits for that task.
+//!
 //! Leadership goes first: every node's lease depends on the leader, and a machine that shuts down is
 //! short of CPU time. Raft, the lease and the API keep running until all of this is done.
 
@@ -32,6 +34,13 @@ const ANNOUNCE_LIMIT: Duration = Duration::from_secs(15);
 /// Returns when the agent may end.
 pub(super) async fn run(machine: &Machine, signal: &str) {
     machine.departure.make_final();
+    if let Some(task) = machine.departure.cluster_task() {
+        machine.tasks.wait(&task).await;
+        if matches!(systemd::stop_reason().await, StopReason::Machine(_)) {
+            crate::reconcile::replication::shut_down().await;
+        }
+        return;
+    }
     let (reason, ()) = tokio::join!(systemd::stop_reason(), transfer_leadership(machine));
     match reason {
         StopReason::Machine(kind) => {

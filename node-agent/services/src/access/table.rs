@@ -211,6 +211,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("Report", NODE, ""),
         ],
     ),
+    ("ClusterShutdown", &[("Plan", VIEWER, ""), ("Start", ADMIN, ""), ("Join", NODE, "")]),
     ("Guests", &[("StartCommand", OPERATOR, ""), ("PollCommand", OPERATOR, "")]),
     ("HaOperations", &[("ListEvents", VIEWER, ""), ("Rehearse", ADMIN, "")]),
     (

@@ -75,7 +75,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
     let more = |a: &BTreeSet<String>, b: &BTreeSet<String>| -> Vec<String> {
         a.difference(b).cloned().collect()
     };
-    let sees = "Backups.Coverage Backups.List Backups.ListJobs Backups.ListRepos Config.Get \
+    let sees = "Backups.Coverage Backups.List Backups.ListJobs Backups.ListRepos \
+                ClusterShutdown.Plan Config.Get \
                 Config.History Config.Range Config.Watch Firewall.Explain Firewall.Show \
                 Firewall.Status Ha.Explain Ha.Status HaOperations.ListEvents Imports.ListCatalogue \
                 Mappings.List Membership.GetCaStatus Membership.IssueClient \
@@ -106,7 +107,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
     assert_eq!(more(&operator, &viewer).join(" "), works);
     let administers = "Audit.List Backups.CheckRepo Backups.CreateJob Backups.CreateRepo \
                        Backups.Delete Backups.DeleteJob Backups.DeleteRepo Backups.Prune \
-                       Backups.RunJob Firewall.Confirm Firewall.DeleteGroup Firewall.DeleteSet \
+                       Backups.RunJob ClusterShutdown.Start \
+                       Firewall.Confirm Firewall.DeleteGroup Firewall.DeleteSet \
                        Firewall.PutSet Firewall.Rollback Ha.Arm Ha.Disarm HaOperations.Rehearse \
                        HostNetworks.Apply HostNetworks.Bridge HostNetworks.Confirm \
                        HostNetworks.Rollback HostNetworks.Show \
@@ -149,8 +151,9 @@ fn nodes_and_root_are_limited_by_no_document_and_secrets_are_for_root() {
             ["Membership.Backup", "Membership.Init", "Membership.Join", "Membership.Restore"];
         assert_eq!(only_root, secret);
         let only_node: BTreeSet<_> = node.difference(&root).collect();
-        assert_eq!(only_node.len(), 29, "{only_node:?}");
+        assert_eq!(only_node.len(), 30, "{only_node:?}");
         let services = [
+            "ClusterShutdown.Join",
             "Firewall.Report",
             "MigrationSource.",
             "NodeDisks.Prepare",

@@ -111,6 +111,7 @@ pub(super) fn of_request(rule: &Rule, bytes: &[u8]) -> Option<String> {
         )
         | ("Users", "CreateGroup" | "UpdateGroup" | "DeleteGroup" | "CheckRealm")
         | ("Sessions", "Login" | "CreateLink")
+        | ("ClusterShutdown", "Start")
         | ("Ha", "Disarm")
         | ("HostNetworks", "Confirm" | "Rollback")
         | ("HaOperations", "Rehearse")

@@ -23,6 +23,7 @@ const KINDS: Record<string, string | undefined> = {
   "backup.job": "Run backup job",
   "backup.verify-job": "Verify the backups of job",
   "node.shutdown": "Shut down",
+  "cluster.shutdown": "Shut down cluster",
   "ha.rehearse": "Rehearse the failure of",
   "storage.convert": "Convert pool",
   "storage.copy-move": "Move a copy of",

@@ -11,6 +11,7 @@ import { bytes, duration } from "../../format";
 import { USAGE_MS, useNodes } from "../../live/lists";
 import { useResource } from "../../live/resource";
 import { joinNode, nodeActions } from "./actions";
+import { shutDownCluster } from "./shutdown";
 
 export function NodeState({ node }: { node: Node }) {
   return <Status state={node.draining && node.state === "online" ? "draining" : node.state} />;
@@ -78,7 +79,7 @@ export function NodeList() {
   return (
     <>
       <PageHeader title="Nodes" description="The machines that run VMs and keep the configuration.">
-        <ActionBar primary actions={[joinNode()]} />
+        <ActionBar primary actions={[joinNode(), shutDownCluster(status?.cluster_name ?? "")]} />
       </PageHeader>
       <div class="grid small">
         <Stat
