@@ -6,7 +6,7 @@
 //!                                  └─ reboot, power-off: HA VMs leave, other guests shut down
 //! ```
 //!
-//! During a `cluster shutdown`, the agent only waits for that task.
+//! During a `cluster shutdown`, the agent waits for that task instead, and stops the guests that it has left.
 //!
 //! Leadership goes first: every node's lease depends on the leader, and a machine that shuts down is
 //! short of CPU time. Raft, the lease and the API keep running until all of this is done.
@@ -37,6 +37,8 @@ pub(super) async fn run(machine: &Machine, signal: &str) {
     if let Some(task) = machine.departure.cluster_task() {
         machine.tasks.wait(&task).await;
         if matches!(systemd::stop_reason().await, StopReason::Machine(_)) {
+            // The task may have run out of time. A remaining HA VM would keep the watchdog armed.
+            guests::shut_down_some(machine, |_: &Name, _: bool| true, Duration::ZERO, log).await;
             crate::reconcile::replication::shut_down().await;
         }
         return;
