@@ -200,6 +200,10 @@ pub(super) async fn depart(
         return Err(failed);
     }
     let shut_down = guests::shut_down(machine, Guests::WithoutHa, |line| task.log(line)).await;
+    if machine.departure.cluster_task().is_some() {
+        let cause = "the whole cluster shuts down, and this node powers off with it";
+        return Err(Failure::new(Reason::WrongState, cause).into());
+    }
     task.log("no HA VM is here any more: the machine goes down".to_owned());
     if let Err(failure) = go_down(kind).await {
         stay(machine, &shut_down).await;

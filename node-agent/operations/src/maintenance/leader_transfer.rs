@@ -53,7 +53,8 @@ pub(super) async fn transfer_while_drained(store: &Store, departure: &Departure,
         let own = store.record::<NodeRecord>(&key, Consistency::Stale).await;
         // Not one that is still absent after its reboot: the next leader would have it wait for its lease once more.
         let is_drained = own.is_ok_and(|own| own.is_some_and(|own| own.value.maintenance));
-        if is_drained || departure.is_leaving() {
+        // If all nodes go down, no successor stays longer, and an election would put leases at risk.
+        if (is_drained || departure.is_leaving()) && departure.cluster_task().is_none() {
             transfer_if_drained(store, id).await;
         }
     }

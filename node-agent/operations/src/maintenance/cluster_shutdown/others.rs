@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 
 use crate::maintenance::Machine;
+use crate::peers::is_transport_error;
 use crate::task::TaskContext;
 
 const POLL: Duration = Duration::from_millis(300);
@@ -37,6 +38,10 @@ pub(super) fn members(machine: &Machine) -> Vec<Member> {
     let mut members = machine.store.cluster().members();
     members.retain(|member| member.node_id != machine.node_id && !member.witness);
     members
+}
+
+fn is_of_older_release(status: &Status) -> bool {
+    status.code() == Code::Unimplemented && !is_transport_error(status)
 }
 
 impl Others {
@@ -76,7 +81,7 @@ impl Others {
                     self.running().insert(id, Some(progress.running.into_iter().collect()));
                     until = Instant::now() + SILENCE_LIMIT;
                 }
-                Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                Ok(Err(status)) if is_of_older_release(&status) => {
                     return "runs an older release and stays on: power it off by hand";
                 }
                 Ok(Err(status)) => tracing::debug!(node = %id, "cannot enlist it: {status}"),
