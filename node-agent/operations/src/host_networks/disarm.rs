@@ -96,7 +96,7 @@ pub async fn arm_after_changes(node: Membership) {
 }
 
 /// Deletes the record of this node's change, if that has ended.
-async fn allow_arming(node: &Membership) {
+pub(super) async fn allow_arming(node: &Membership) {
     let key = keys::network_change(node.id);
     let Ok((Some(record), _)) = node.cluster().get(&key, Consistency::Stale).await else { return };
     let _starting = STARTING.lock().await;

@@ -162,7 +162,7 @@ pub async fn confirm(local: &Local) -> Result<v1::HostNetwork, Failure> {
             .with_remedy("try again, or run `clusterctl node network rollback`")
     };
     // No other change starts between the checks and the verdict.
-    let _starting = STARTING.lock().await;
+    let starting = STARTING.lock().await;
     require_undecided(local)?;
     let document = trial::read(&format!("permanent{DOCUMENT}"));
     let document = Document::parse(&document).map_err(refused(Reason::Internal))?;
@@ -195,6 +195,11 @@ pub async fn confirm(local: &Local) -> Result<v1::HostNetwork, Failure> {
     }
     require_saved(trial::state(), &trial::read("log"))?;
     tracing::info!("the change of the host's network is confirmed");
+    drop(starting);
+    // At once, because a script's next command may be `ha arm`.
+    if let Some(node) = &local.node {
+        disarm::allow_arming(node).await;
+    }
     show(local).await
 }
 
