@@ -131,7 +131,7 @@ pub(crate) enum Command {
     /// Shut all guests down and power all nodes off
     ///
     /// Guests shut down in reverse start order, and nothing fails over. The VMs that ran start again
-    /// at power-on. Works without a quorum, and cannot be cancelled.
+    /// at power-on. It cannot be cancelled. Root on a node needs no quorum for it.
     #[command(
         after_help = "Examples:\n  clusterctl cluster shutdown --dry-run\n  clusterctl cluster shutdown --yes --limit 4min"
     )]
