@@ -7,6 +7,7 @@ const ADDED_METHODS: &[(&str, &str)] = &[
     ("Nodes", "check"),
     ("Peer", "probe"),
     ("Peer", "track_connections"),
+    ("Peer", "complete_migration"),
     ("Vms", "delete_with_disks"),
     ("Vms", "reboot"),
     ("Vms", "refresh"),

@@ -80,6 +80,19 @@ impl Peer for Api {
         Ok(Response::new(AbortMigrationResponse {}))
     }
 
+    async fn complete_migration(
+        &self,
+        request: Request<proto::v1::CompleteMigrationRequest>,
+    ) -> Result<Response<proto::v1::CompleteMigrationResponse>, Status> {
+        let node = self.node()?;
+        node.cluster().require_member(&request)?;
+        let message = request.into_inner();
+        let vm = parse_name(&message.vm)?;
+        let target = MigrationTarget::of(&node);
+        migration_target::complete(&target, &vm, message).await?;
+        Ok(Response::new(proto::v1::CompleteMigrationResponse {}))
+    }
+
     async fn track_connections(
         &self,
         request: Request<proto::v1::TrackConnectionsRequest>,

@@ -215,6 +215,11 @@ pub(crate) trait Transfers {
     /// complete. Replaces only what an earlier attempt left.
     fn make_arrival(&self, name: &str, arrival: Arrival<'_>, transit: Transit) -> Result<PathBuf>;
 
+    /// Records that the migration has filled the volume. A file shows that by its length.
+    fn complete_arrival(&self, _name: &str, _: Transit) -> Result<()> {
+        Ok(())
+    }
+
     /// Sets or clears a volume's mark.
     fn mark(&self, name: &str, transit: Option<Transit>) -> Result<()>;
 

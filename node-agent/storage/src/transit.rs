@@ -4,7 +4,7 @@
 //! and the generation that the VM has once it has moved. On a node that does not own the VM then, or before,
 //! the image is worth nothing. Who owns it only the placement says: see the agent's `reconcile::migrated_disks`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use proto_types::{DiskFormat, Generation, VmId};
 use serde::{Deserialize, Serialize};
@@ -62,6 +62,25 @@ impl Pools {
         volumes.make_arrival(name, arrival, transit)
     }
 
+    /// Records that the migration has filled a volume of a block pool. No VM boots from it before.
+    pub fn complete_arrival(&self, image: &str, transit: Transit) -> Result<(), StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.complete_arrival(name, transit)
+    }
+
+    /// The space that a copy of a volume needs: an upper bound if its driver cannot tell.
+    pub fn volume_data_bytes(&self, image: &str, size_bytes: u64) -> Result<u64, StorageError> {
+        let (pool, name) = proto_types::parse_image(image)?;
+        let Some(driver) = self.block(&pool).map(|context| context.driver()) else {
+            return Ok(size_bytes);
+        };
+        if let Some(bytes) = driver.allocated_bytes(name)? {
+            return Ok(bytes);
+        }
+        let usage = driver.usage()?;
+        Ok(size_bytes.min(usage.capacity_bytes.saturating_sub(usage.free_bytes)))
+    }
+
     /// The SHA-256 that an image had when it was imported, if it has not changed since.
     ///
     /// # Errors
@@ -93,9 +112,9 @@ impl Pools {
     #[must_use]
     pub fn in_transit(&self) -> Vec<(String, Transit)> {
         let local = self.records().filter(|record| !record.kind.capabilities().shared);
-        let local = local.filter(|record| !record.kind.capabilities().block);
         // Those that were never used here have no folder, and get none for this.
         let local = local.filter(|record| Pool::check_folder(record).is_ok());
+        let local = local.filter(|record| Path::new(&record.path).is_dir());
         let pools = local.filter_map(|record| self.open(&record.name).ok());
         pools.flat_map(|pool| pool.volumes.marked()).collect()
     }

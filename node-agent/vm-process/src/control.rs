@@ -39,6 +39,7 @@ use vmm_core::virtio::{ConsolePort, SpaceWait, Writer};
 use super::announce::Announcer;
 use super::backup::{Backup, VersionFiles};
 use super::crash::CrashWatch;
+use super::data_ranges::DataRanges;
 use super::deadline::Binding;
 use super::disk_move::DiskMoves;
 use super::disks::Disks;
@@ -106,6 +107,7 @@ pub(super) struct Control {
     pub(super) disks: Disks,
     pub(super) space: Arc<SpaceWait>,
     pub(super) disk_moves: DiskMoves,
+    pub(super) data_ranges: DataRanges,
     pub(super) backup: Backup,
     pub(super) version_files: VersionFiles,
 }
@@ -171,6 +173,7 @@ impl Control {
             disks: Disks::default(),
             space: parts.space,
             disk_moves: DiskMoves::default(),
+            data_ranges: DataRanges::default(),
             backup: Backup::default(),
             version_files: parts.version_files,
         }

@@ -23,6 +23,7 @@ mod console;
 mod control;
 mod cpus;
 mod crash;
+mod data_ranges;
 mod deadline;
 mod devices;
 mod discs;
@@ -86,6 +87,7 @@ use setup::Opened;
 use startup::StartupChannel;
 
 pub use backup::{SavedDisk, SavedVersions, map_backup, read_backup, release_backup};
+pub use data_ranges::RANGES_WANTED;
 pub use discs::no_disc;
 pub use display::KEYBOARD_HEADER;
 pub use exit::ExitRecord;

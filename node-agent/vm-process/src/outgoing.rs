@@ -22,6 +22,7 @@ use vmm_core::migrate::{
 use vmm_core::threads::{self, Kind};
 
 use super::control::{Control, Copying, Phase, chain, internal};
+use super::data_ranges::RANGES_WANTED;
 use super::exit::ExitRecord;
 use super::{handover, moved_disks, settle, text};
 
@@ -158,6 +159,7 @@ fn run(
     events: Events,
 ) {
     text::bring_back();
+    await_ranges(control, &id, options, &events);
     let (cancel, steps) = (options.cancel.clone(), PauseSteps::default());
     let mut hooks = Hooks {
         control,
@@ -190,11 +192,24 @@ fn run(
         }
         Err(error) => {
             tracing::warn!(error = chain(&error), "the migration failed");
+            // One that fails before it has connected leaves the recording of `await_ranges`.
+            options.disks.iter().for_each(|disk| disk.image.stop_tracking());
             control.runs_on(!matches!(error, SourceError::NotResumed { .. }));
             send(&events, Event::Failed(chain(&error)));
             settle();
         }
     }
+}
+
+/// Has the agent say where the block devices that move have data.
+fn await_ranges(control: &Control, id: &str, options: &SourceOptions, events: &Events) {
+    let devices = options.disks.iter().filter(|disk| disk.image.is_device()).collect();
+    let ask = || {
+        let phase = RANGES_WANTED.to_owned();
+        send(events, Event::Progress(MigrationProgress { phase, ..MigrationProgress::default() }));
+    };
+    let is_over = || options.cancel.is_cancelled() || events.is_closed();
+    control.data_ranges.collect(id, devices, ask, is_over);
 }
 
 struct Hooks<'a> {

@@ -211,7 +211,11 @@ impl VmProcess for Service {
 
     async fn set_disk_move_ranges(&self, request: Request<DiskMoveRanges>) -> Answer {
         let ranges = request.into_inner();
-        self.act(move |control| control.disk_moves.set_ranges(ranges)).await
+        self.act(move |control| match ranges.migrated_disk {
+            Some(_) => control.data_ranges.set(ranges),
+            None => control.disk_moves.set_ranges(ranges),
+        })
+        .await
     }
 
     async fn resolve_disk_move(&self, request: Request<ResolveDiskMoveRequest>) -> Answer {

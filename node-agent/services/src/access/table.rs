@@ -332,6 +332,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("Heartbeat", NODE, ""),
             ("PrepareMigration", NODE, ""),
             ("CheckMigration", NODE, ""),
+            ("CompleteMigration", NODE, ""),
             ("FinishMigration", NODE, ""),
             ("AbortMigration", NODE, ""),
             ("Refit", NODE, ""),

@@ -1,11 +1,12 @@
 //! The target's agent: starts the receiving process, and runs or ends it as its caller has read.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
 use proto::record::NetworkRecord;
 use proto::v1::{FinishMigrationResponse, PrepareMigrationRequest, PrepareMigrationResponse};
-use proto::{Generation, LifeSign, NIC_QUEUES_MAX, Name, VmId, VmSpec};
+use proto::{Generation, LifeSign, NIC_QUEUES_MAX, Name, VmId, VmSpec, parse_image};
 use vmm_core::machine::{TPM_IMAGE, VARIABLES_IMAGE};
 use vmm_core::memory::fault::Userfault;
 use vmm_core::virtio::FencedLock;
@@ -319,11 +320,18 @@ impl Disks {
                 return Err(StorageError::OtherContent(image.clone()));
             }
         }
-        let mut missing = Vec::new();
+        let (mut missing, mut needed) = (Vec::new(), BTreeMap::<Name, u64>::new());
         for disk in disks {
             // A number without an image is found where the process is to receive it.
             let Some(image) = image_of(spec, disk.index) else { continue };
-            let MovedDisk { size_bytes, used_bytes, .. } = *disk;
+            let MovedDisk { size_bytes, mut used_bytes, .. } = *disk;
+            let (pool, _) = parse_image(&image)?;
+            if pools.block(&pool).is_some() {
+                // The volumes before it are still empty.
+                let sum = needed.entry(pool).or_default();
+                *sum = sum.saturating_add(used_bytes);
+                used_bytes = *sum;
+            }
             let format = spec.disks.get(usize::from(disk.index)).map(|disk| disk.format);
             let format = format.unwrap_or_default();
             let arrival = Arrival { image: &image, size_bytes, used_bytes, format };

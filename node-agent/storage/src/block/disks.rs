@@ -41,7 +41,9 @@ impl BlockPool {
     /// Attaches an existing volume.
     pub(super) fn attach(&self, name: &str, user: &User) -> Result<Hold> {
         activation::activate(&self.context)?;
-        Turn::of_volume(&self.context, name)?.attach(user)
+        let turn = Turn::of_volume(&self.context, name)?;
+        self.check_complete(name, user)?;
+        turn.attach(user)
     }
 
     pub(super) fn stage(
@@ -70,6 +72,7 @@ impl BlockPool {
         let user = self.user(name)?;
         activation::activate(&self.context)?;
         let turn = Turn::of_volume(&self.context, name)?;
+        self.check_complete(name, user)?;
         // Asking first whether the volume exists would start one more program during a failover.
         let attached = match turn.attach(user) {
             Err(_) if matches!(self.driver.volume(name), Ok(None)) => {

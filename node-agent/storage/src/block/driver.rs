@@ -128,6 +128,12 @@ pub trait BlockDriver: Debug + Send + Sync {
         Ok(None)
     }
 
+    /// How much space a copy of a volume needs. `None`: the driver cannot tell, or not while the
+    /// volume is detached.
+    fn allocated_bytes(&self, _name: &str) -> Result<Option<u64>> {
+        Ok(None)
+    }
+
     fn snapshot_mode(&self) -> SnapshotMode;
 
     /// The mode of a volume's snapshot `tag`, or of its next one. Only a replicated pool mixes modes.

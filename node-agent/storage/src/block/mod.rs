@@ -24,6 +24,9 @@ mod snapshots;
 mod test_driver;
 #[cfg(test)]
 mod tests;
+mod transit;
+#[cfg(test)]
+mod transit_tests;
 
 pub use attachments::Attachment;
 pub(super) use attachments::{Hold, data_ranges, volume_at};
@@ -31,6 +34,5 @@ pub use context::Context;
 pub use driver::{BlockDriver, Hint, Role, SnapshotMode, Staged, User, Volume};
 pub(super) use incoming::Incoming;
 pub use incoming::VolumeTarget;
-pub use pool::not_migratable;
 pub(super) use pool::{BlockPool, ByRecord};
 pub use program::{Finished, Program, load_module};

@@ -12,8 +12,8 @@ use super::attachments::Turn;
 use super::files::Files;
 use super::{BlockDriver, Context, Hint, Role, User, activation};
 use crate::directory::LocalDir;
-use crate::driver::{Sequel, StorageDriver, Transfers, Volumes};
-use crate::{Arrival, Creator, ImageInfo, ImageKind, Import, PoolUsage, StorageError, Transit};
+use crate::driver::{Sequel, StorageDriver, Volumes};
+use crate::{Creator, ImageInfo, ImageKind, Import, PoolUsage, StorageError};
 
 type Result<T> = std::result::Result<T, StorageError>;
 
@@ -67,7 +67,8 @@ impl BlockPool {
     /// Also deletes the volume of a snapshot.
     pub(super) fn delete_volume(&self, turn: &Turn<'_>, name: &str) -> Result<()> {
         turn.detach()?;
-        self.driver.delete(name)
+        self.driver.delete(name)?;
+        self.remove_mark(name)
     }
 
     /// The path of an imported file: of a complete local copy, if a VM is to open it.
@@ -214,38 +215,6 @@ impl Sequel for Imported {
         vacant.inspect_err(|_| drop(pool.files.unlink(&name)))?;
         pool.files.publish(&[name])
     }
-}
-
-/// A migration marks an incomplete disk by the length of its file, which a volume cannot do.
-impl Transfers for BlockPool {
-    fn check_arrival(&self, name: &str, _: Arrival<'_>, _: Transit) -> Result<()> {
-        Err(not_migratable(&self.context.reference(name)))
-    }
-
-    fn make_arrival(&self, name: &str, _: Arrival<'_>, _: Transit) -> Result<PathBuf> {
-        Err(not_migratable(&self.context.reference(name)))
-    }
-
-    fn mark(&self, name: &str, _: Option<Transit>) -> Result<()> {
-        Err(not_migratable(&self.context.reference(name)))
-    }
-
-    fn delete_marked(&self, name: &str, _: Transit) -> Result<()> {
-        Err(not_migratable(&self.context.reference(name)))
-    }
-
-    fn marked(&self) -> Vec<(String, Transit)> {
-        Vec::new()
-    }
-}
-
-/// Why a volume of a local block pool does not migrate with its VM.
-pub fn not_migratable(image: &str) -> StorageError {
-    let message = format!(
-        "disk `{image}` is a volume of this node, which a migration cannot copy: first move it to a \
-         shared pool or a `local-dir` pool with `clusterctl vm disk move`"
-    );
-    StorageError::refused(Reason::NotMigratable, message)
 }
 
 fn check_active(pool: &Name) -> Result<()> {

@@ -17,24 +17,28 @@ use super::{Attachment, Context, Role, SnapshotMode, User, VolumeTarget};
 use crate::test_store::TestStore;
 use crate::{ImageKind, Pool, Pools, StorageError};
 
-const SIZE: u64 = 8 << 20;
+pub(super) const SIZE: u64 = 8 << 20;
 
 /// A block pool, and the `local-dir` pool `dir`.
-struct Site {
+pub(super) struct Site {
     context: Context,
     driver: Arc<FileDriver>,
     /// Without a user.
-    pools: Pools,
-    owner: Pools,
+    pub(super) pools: Pools,
+    pub(super) owner: Pools,
     root: PathBuf,
 }
 
-fn user(role: Role) -> User {
+pub(super) fn user(role: Role) -> User {
     User { vm: "web".parse().unwrap(), generation: Generation(1), role }
 }
 
 /// The state of attachments is global, so each call has a pool name of its own.
-async fn with_site(kind: &str, mode: SnapshotMode, test: impl FnOnce(&Site) + Send + 'static) {
+pub(super) async fn with_site(
+    kind: &str,
+    mode: SnapshotMode,
+    test: impl FnOnce(&Site) + Send + 'static,
+) {
     let store = TestStore::start(Retention::default()).await;
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path().to_owned();
@@ -52,7 +56,7 @@ async fn with_site(kind: &str, mode: SnapshotMode, test: impl FnOnce(&Site) + Se
 }
 
 impl Site {
-    fn image(&self, name: &str) -> String {
+    pub(super) fn image(&self, name: &str) -> String {
         self.context.reference(name)
     }
 
@@ -60,14 +64,14 @@ impl Site {
         self.pools.open(&self.context.name).unwrap()
     }
 
-    fn disk(&self, name: &str, keys: &str) -> DiskSpec {
+    pub(super) fn disk(&self, name: &str, keys: &str) -> DiskSpec {
         let image = self.image(name);
         let text =
             format!("name = \"web\"\nmemory = \"64MiB\"\n[[disks]]\nimage = \"{image}\"\n{keys}");
         VmSpec::parse(&text).unwrap().disks[0].clone()
     }
 
-    fn import(&self, name: &str) -> Vec<u8> {
+    pub(super) fn import(&self, name: &str) -> Vec<u8> {
         let mut content = vec![0; 4 << 20];
         content[1 << 20] = 7;
         let mut import = self.pool().import(name, None).unwrap();
@@ -76,11 +80,11 @@ impl Site {
         content
     }
 
-    fn listed(&self) -> Vec<String> {
+    pub(super) fn listed(&self) -> Vec<String> {
         self.pool().images().unwrap().into_iter().map(|image| image.name).collect()
     }
 
-    fn fail(&self, operation: &'static str) {
+    pub(super) fn fail(&self, operation: &'static str) {
         *self.driver.failing.lock().unwrap() = operation;
     }
 
@@ -89,11 +93,11 @@ impl Site {
     }
 }
 
-fn write(path: &Path, offset: u64, byte: u8) {
+pub(super) fn write(path: &Path, offset: u64, byte: u8) {
     File::options().write(true).open(path).unwrap().write_all_at(&[byte; 512], offset).unwrap();
 }
 
-fn byte_at(path: &Path, offset: u64) -> u8 {
+pub(super) fn byte_at(path: &Path, offset: u64) -> u8 {
     let mut byte = [0];
     File::open(path).unwrap().read_exact_at(&mut byte, offset).unwrap();
     byte[0]

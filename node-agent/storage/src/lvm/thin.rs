@@ -1,6 +1,7 @@
 //! Pools of kind `lvm-thin`: thin logical volumes in a thin pool that each node has for itself.
 
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 
@@ -355,6 +356,19 @@ impl BlockDriver for Thin {
         let (_busy, report) = self.open()?;
         mapper::detach(&self.context.name, name)?;
         self.find(&report, name).map_or(Ok(()), |(lv, _)| self.remove_lv(&lv.name))
+    }
+
+    fn data_ranges(&self, name: &str) -> Result<Option<Vec<Range<u64>>>> {
+        let mapped = crate::thin::lvm::mapped(&self.vg, &self.thin_pool, &self.lv_name(name));
+        let image = self.context.reference(name);
+        let warn = |error: &StorageError| {
+            tracing::warn!(%image, "cannot find the disk's data, so all of it is read: {error}");
+        };
+        Ok(mapped.inspect_err(warn).ok())
+    }
+
+    fn allocated_bytes(&self, name: &str) -> Result<Option<u64>> {
+        Ok(crate::thin::lvm::mapped_bytes(&self.vg, &self.lv_name(name)).ok())
     }
 
     fn snapshot_mode(&self) -> SnapshotMode {

@@ -42,7 +42,7 @@ impl ThinPool {
         self.send("reserve_metadata_snap")?;
         drop(state);
         // The program first reads the live superblock, which the kernel may be writing.
-        let attempt = || run(&program, &metadata, ids, written);
+        let attempt = || run(&program, &metadata, ids, written, CHUNK_BYTES);
         let delta = attempt().or_else(|_| attempt());
         self.release_metadata_snapshot()?;
         delta.map_err(StorageError::io("running thin_delta for", &self.directory))
@@ -73,7 +73,13 @@ pub(super) fn find_program() -> Result<PathBuf> {
 }
 
 /// Reads the output as it comes: that of a large, fragmented volume has hundreds of megabytes.
-fn run(program: &Path, metadata: &Path, ids: [usize; 2], written: &[&str]) -> io::Result<Delta> {
+pub(super) fn run(
+    program: &Path,
+    metadata: &Path,
+    ids: [usize; 2],
+    written: &[&str],
+    chunk_bytes: u64,
+) -> io::Result<Delta> {
     let (output, writer) = io::pipe()?;
     let mut command = Command::new(program);
     command
@@ -84,14 +90,14 @@ fn run(program: &Path, metadata: &Path, ids: [usize; 2], written: &[&str]) -> io
         .stdout(writer.try_clone()?)
         .stderr(writer);
     let mut child = subprocess::Child::spawn(command)?;
-    let delta = parse(BufReader::new(output), written);
+    let delta = parse(BufReader::new(output), written, chunk_bytes);
     let status = child.wait()?;
     let delta = delta?;
     if status.success() { Ok(delta) } else { Err(io::Error::other(status.to_string())) }
 }
 
 /// Any unknown line is an error, because a range that is missed would not be copied.
-fn parse(output: impl BufRead, written: &[&str]) -> io::Result<Delta> {
+fn parse(output: impl BufRead, written: &[&str], chunk_bytes: u64) -> io::Result<Delta> {
     let (mut delta, mut is_complete) = (Delta::default(), false);
     for line in output.lines() {
         let line = line?;
@@ -106,7 +112,7 @@ fn parse(output: impl BufRead, written: &[&str]) -> io::Result<Delta> {
             }
             _ => return Err(unexpected()),
         };
-        let range = range(&line).ok_or_else(unexpected)?;
+        let range = range(&line, chunk_bytes).ok_or_else(unexpected)?;
         match ranges.last_mut() {
             Some(last) if last.end > range.start => return Err(unexpected()),
             Some(last) if last.end == range.start => last.end = range.end,
@@ -116,10 +122,10 @@ fn parse(output: impl BufRead, written: &[&str]) -> io::Result<Delta> {
     if is_complete { Ok(delta) } else { Err(io::Error::other("its output is incomplete")) }
 }
 
-fn range(line: &str) -> Option<Range<u64>> {
+fn range(line: &str, chunk_bytes: u64) -> Option<Range<u64>> {
     let bytes = |attribute: &str| {
         let (chunks, _) = line.split_once(attribute)?.1.split_once('"')?;
-        chunks.parse::<u64>().ok()?.checked_mul(CHUNK_BYTES)
+        chunks.parse::<u64>().ok()?.checked_mul(chunk_bytes)
     };
     let start = bytes(" begin=\"")?;
     Some(start..start.checked_add(bytes(" length=\"")?)?)
@@ -144,15 +150,20 @@ mod tests {
     #[test]
     fn ranges_are_merged_and_in_bytes() {
         let bytes = |chunks: Range<u64>| chunks.start * CHUNK_BYTES..chunks.end * CHUNK_BYTES;
-        let delta = parse(OUTPUT.as_bytes(), &WRITTEN).unwrap();
+        let delta = parse(OUTPUT.as_bytes(), &WRITTEN, CHUNK_BYTES).unwrap();
         assert_eq!(delta.written, [1..4, 33_554_431..33_554_432].map(bytes));
         assert_eq!(delta.unmapped, [0..1, 8..10].map(bytes));
+        let larger = parse(OUTPUT.as_bytes(), &WRITTEN, 4 * CHUNK_BYTES).unwrap();
+        assert_eq!(larger.unmapped, [0..4, 32..40].map(bytes));
     }
 
     #[test]
     fn output_that_is_cut_off_unknown_or_unordered_is_refused() {
         for (good, bad) in [("</superblock>", ""), ("different", "moved"), ("33554431", "2")] {
-            assert!(parse(OUTPUT.replace(good, bad).as_bytes(), &WRITTEN).is_err(), "{good}");
+            assert!(
+                parse(OUTPUT.replace(good, bad).as_bytes(), &WRITTEN, CHUNK_BYTES).is_err(),
+                "{good}"
+            );
         }
     }
 }

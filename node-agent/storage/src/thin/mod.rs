@@ -17,6 +17,7 @@ mod delta;
 mod devices;
 mod dm;
 mod growth;
+pub(crate) mod lvm;
 mod names;
 mod parts;
 mod shield;

@@ -47,7 +47,8 @@ async fn a_move_copies_the_given_ranges_and_what_is_written_while_it_awaits_them
     }
     let bounds = vec![0, u64::from(guest::progress(&shared) + 1) * 512, 14 << 20, 15 << 20];
     writes_on(&shared).await;
-    process.set_disk_move_ranges(DiskMoveRanges { id: "move".into(), bounds }).await.unwrap();
+    let ranges = DiskMoveRanges { id: "move".into(), bounds, migrated_disk: None };
+    process.set_disk_move_ranges(ranges).await.unwrap();
     moving.await.unwrap().unwrap();
     let mut expected = fs::read(&shared).unwrap();
     expected[15 << 20..].fill(0);

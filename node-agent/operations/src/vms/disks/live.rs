@@ -75,7 +75,7 @@ async fn watch(
                 let pools = vms.store.open_pools(Consistency::Stale).await?;
                 let image = disk.from_image.clone();
                 let bounds = blocking(move || data_bounds(&pools, &image)).await?;
-                let ranges = DiskMoveRanges { id: request.id.clone(), bounds };
+                let ranges = DiskMoveRanges { id: request.id.clone(), bounds, migrated_disk: None };
                 vms.supervisor.set_disk_move_ranges(vm, ranges).await?;
             }
         }
@@ -85,7 +85,7 @@ async fn watch(
 }
 
 /// The starts and ends of the ranges in which an image may have data. Blocks.
-pub(super) fn data_bounds(pools: &Pools, image: &str) -> Vec<u64> {
+pub(in crate::vms) fn data_bounds(pools: &Pools, image: &str) -> Vec<u64> {
     let ranges = pools.data_ranges(image).unwrap_or_else(|error| {
         tracing::warn!(image, "cannot find the disk's data, so all of it is read: {error}");
         None

@@ -9,9 +9,9 @@ use proto::{DiskFormat, Level, Name, Reason, VmSpec, parse_image};
 use toml_edit::{DocumentMut, value};
 use vmm_core::virtio::Qcow2Header;
 
+use super::volumes::Volumes;
 use crate::failure::Failure;
 use crate::migration::{LocalFiles, MovedDisk};
-use crate::storage::block::not_migratable;
 use crate::storage::{Pools, Transit};
 use crate::store::{Store, Versioned};
 use crate::supervisor::{Launch, Supervisor};
@@ -25,9 +25,15 @@ const OLD_VMM_TIB_MAX: u64 = 1;
 struct LocalDisk {
     /// `pool/name`.
     image: String,
-    /// Of the file that the VM has open.
-    inode: u64,
+    identity: Identity,
     moved: MovedDisk,
+}
+
+/// Tells the image that the VM has open from a later one of its name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Identity {
+    Inode(u64),
+    Volume(Option<String>),
 }
 
 /// What no other node reaches.
@@ -76,6 +82,7 @@ impl LocalDisks {
             let remedy = format!("upgrade all nodes, and run `clusterctl vm refresh {vm}`");
             return Err(Failure::new(Reason::NotMigratable, cause).with_remedy_after("; ", remedy));
         }
+        found.volumes().check(store, vm).await?;
         let found = Self { format: known, ..found };
         found.document(store, vm).await?;
         Ok(found)
@@ -124,7 +131,12 @@ impl LocalDisks {
                 return Err(refuse(why).with_remedy_after("; ", "import it into a shared pool"));
             }
             if parse_image(&disk.image).is_ok_and(|(pool, _)| pools.block(&pool).is_some()) {
-                return Err(not_migratable(&disk.image).into());
+                let size_bytes = pools.disk_size(&disk.image)?;
+                let used_bytes = pools.volume_data_bytes(&disk.image, size_bytes)?;
+                let identity = Identity::Volume(pools.identity(&disk.image)?);
+                let moved = MovedDisk { index, size_bytes, used_bytes };
+                found.push(LocalDisk { image: disk.image.clone(), identity, moved });
+                continue;
             }
             if !file.is_file() {
                 return Err(refuse("it is in a local pool and is not a regular file"));
@@ -139,7 +151,8 @@ impl LocalDisks {
             };
             let used_bytes = file.blocks() * 512;
             let moved = MovedDisk { index, size_bytes, used_bytes };
-            found.push(LocalDisk { image: disk.image.clone(), inode: file.ino(), moved });
+            let identity = Identity::Inode(file.ino());
+            found.push(LocalDisk { image: disk.image.clone(), identity, moved });
         }
         let files = &launch.spec.boot;
         let files = [&files.kernel, &files.initrd, &files.firmware].into_iter().flatten();
@@ -150,6 +163,12 @@ impl LocalDisks {
             }
         }
         Ok(Self { disks: found, boot, format: None })
+    }
+
+    /// Those in block pools.
+    pub(super) fn volumes(&self) -> Volumes {
+        let volumes = self.disks.iter().filter(|disk| matches!(disk.identity, Identity::Volume(_)));
+        Volumes(volumes.map(|disk| (disk.image.clone(), disk.moved)).collect())
     }
 
     pub(super) fn files(&self) -> LocalFiles {
@@ -211,8 +230,13 @@ fn with_format(
 async fn mark(store: &Store, disk: LocalDisk, transit: Transit) -> anyhow::Result<()> {
     let pools = store.open_pools(Consistency::Stale).await?;
     let marked = tokio::task::spawn_blocking(move || {
-        let inode = std::fs::metadata(pools.existing(&disk.image)?)?.ino();
-        anyhow::ensure!(inode == disk.inode, "the file was replaced");
+        let now = match disk.identity {
+            Identity::Inode(_) => {
+                Identity::Inode(std::fs::metadata(pools.existing(&disk.image)?)?.ino())
+            }
+            Identity::Volume(_) => Identity::Volume(pools.identity(&disk.image)?),
+        };
+        anyhow::ensure!(now == disk.identity, "the image was replaced");
         Ok(pools.mark(&disk.image, Some(transit))?)
     });
     marked.await?

@@ -13,6 +13,7 @@ mod local_disks;
 pub mod offline;
 mod replicated;
 pub mod target;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -65,7 +66,8 @@ pub async fn migrate(
     wake_cleanup: impl FnOnce() + Send + 'static,
 ) -> Result<String, Failure> {
     let target = find_target(vms, caller, vm, &request).await?;
-    LocalDisks::of(&vms.store, &vms.supervisor, vm, &request.disk_format).await?;
+    let disks = LocalDisks::of(&vms.store, &vms.supervisor, vm, &request.disk_format).await?;
+    disks.volumes().admit(vms, target).await?;
     replicated::check(vms, vm, target).await?;
     let (vms_, vm_, caller_) = (vms.clone(), vm.clone(), caller.for_new_request());
     vms.tasks.start("vm.migrate", vm.as_str(), &caller.user, move |task| async move {
@@ -108,8 +110,9 @@ pub async fn check_migration(
     request: &MigrateVmRequest,
 ) -> Result<MigrationCheck, Failure> {
     let target = find_target(vms, caller, vm, request).await?;
-    let disks =
-        LocalDisks::of(&vms.store, &vms.supervisor, vm, &request.disk_format).await?.files();
+    let disks = LocalDisks::of(&vms.store, &vms.supervisor, vm, &request.disk_format).await?;
+    disks.volumes().admit(vms, target).await?;
+    let disks = disks.files();
     let mut peer = vms.peers.client(target)?;
     let (post_copy, _) = post_copy(request);
     let checked = ask_target(&vms.supervisor, vm, &mut peer, vms.node_id, &disks, post_copy).await;
@@ -160,7 +163,8 @@ async fn find_target(
         let remedy = "shut the VM down and drain this node, or remove the device";
         return Err(Failure::new(Reason::NotMigratable, cause).with_remedy(remedy));
     }
-    let target = choose_target(vms, caller, (vm, view), request, (&snapshot, &observations))?;
+    let target =
+        choose_target(vms, caller, (vm, view), request, (&snapshot, &observations)).await?;
     check_process(&vms.supervisor, vm).await?;
     Ok(target)
 }
@@ -185,7 +189,7 @@ async fn observe(
 }
 
 /// The node that the request names if it can take the VM, or else the best one.
-fn choose_target(
+async fn choose_target(
     vms: &Vms,
     caller: &Caller,
     (vm, mut view): (&Name, VmView),
@@ -196,6 +200,7 @@ fn choose_target(
     let refuse = |target: &str, why: Denied| {
         Failure::new(Reason::NoPlacement, format!("VM `{vm}` cannot move to {target}: {why}"))
     };
+    let mut with_pools = None;
     if view.mobility == Mobility::Bound {
         if request.target.is_empty() && !request.with_disks {
             let cause = format!(
@@ -207,13 +212,15 @@ fn choose_target(
         }
         // Its disks move with it; whatever else is missing there, the target says.
         view.mobility = Mobility::Live;
+        with_pools = volumes::possible_nodes(&vms.store, &snapshot.state, vm).await?;
     }
     // For a user, copies of replicated disks are waited for, and moved to a node that is named.
     let holders = snapshot.state.rules.copies(vm).filter(|_| caller.user != HA_USER);
     if request.target.is_empty() {
         let best =
             |state: &ClusterState| place(state, observations, &snapshot.policy, vm, &view, true);
-        let found = match best(&snapshot.state) {
+        let narrowed = with_pools.map(|nodes| with_eligible(&snapshot.state, vm, Some(&nodes)));
+        let found = match best(narrowed.as_ref().unwrap_or(&snapshot.state)) {
             Err(_) if holders.is_some() => best(&with_eligible(&snapshot.state, vm, holders)),
             found => found,
         };
@@ -482,6 +489,9 @@ async fn copy(
         let (vm, task, id) = (vm.clone(), task.clone(), options.migration_id.clone());
         move || async move {
             task.log("the target has the VM's state; committing".to_owned());
+            if let Err(failure) = disks.volumes().complete(&vms, &vm, target, &id).await {
+                return CommitOutcome::Refused(failure.to_string());
+            }
             committed.note(stamped(&event));
             let (replication, txn) = (vms.replication(), giving_to(Txn::new(), target));
             let mut txn = match copies::while_current_on(&replication, txn, &vm, target).await {
@@ -508,7 +518,15 @@ async fn copy(
             commit::commit(&vms.store, &vms.lease, vms.node_id, &vm, txn, &committed).await
         }
     };
-    let (options, progress) = ((options, commit_takes, handover), reporter(task));
+    let (id, mut report) = (options.migration_id.clone(), reporter(task));
+    let progress = move |now: MigrationProgress| {
+        if now.phase == vm_process::RANGES_WANTED {
+            tokio::spawn(disks.volumes().send_ranges(vms.clone(), vm.clone(), id.clone()));
+        } else {
+            report(now);
+        }
+    };
+    let options = (options, commit_takes, handover);
     let cancel = task.cancel().clone();
     let commit = move || connections.beside(commit());
     let moved =

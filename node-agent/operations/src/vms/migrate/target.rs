@@ -6,8 +6,9 @@ use std::time::Duration;
 use cluster::Consistency;
 use proto::record::{Phase, Placement};
 use proto::v1::{
-    AbortMigrationRequest, FinishMigrationRequest, FinishMigrationResponse,
-    PrepareMigrationRequest, PrepareMigrationResponse, TrackConnectionsRequest,
+    AbortMigrationRequest, CompleteMigrationRequest, FinishMigrationRequest,
+    FinishMigrationResponse, PrepareMigrationRequest, PrepareMigrationResponse,
+    TrackConnectionsRequest,
 };
 use proto::{Name, NodeId, Reason};
 
@@ -15,6 +16,7 @@ use crate::failure::Failure;
 use crate::host::clock::boottime_ns;
 use crate::migration::{Incoming, connections, vm_of};
 use crate::reconcile::fenced_locks;
+use crate::storage::Transit;
 use crate::storage::block::{Role, User};
 use crate::vms::MigrationTarget;
 
@@ -79,6 +81,30 @@ pub async fn check(
     target.supervisor.set_level(target.store.cluster().level());
     let checks = incoming(target).check(message, &pools, &networks).await?;
     Ok(checks)
+}
+
+/// Records that the receiving process has filled these volumes. The source commits only afterwards.
+pub async fn complete(
+    target: &MigrationTarget,
+    vm: &Name,
+    message: CompleteMigrationRequest,
+) -> Result<(), Failure> {
+    // A later attempt makes new volumes under the job, so a late request cannot vouch for those.
+    let job = target.jobs.begin(vm).await;
+    let process = target.supervisor.get(vm);
+    let Some(process) =
+        process.filter(|it| it.migration_id.as_ref() == Some(&message.migration_id))
+    else {
+        let cause = format!("node {} no longer receives VM `{vm}`", target.peers.own_name());
+        return Err(Failure::new(Reason::WrongState, cause));
+    };
+    let transit = Transit { vm_id: process.vm_id, generation: process.generation.next() };
+    let pools = target.store.open_pools(Consistency::Stale).await?;
+    let complete = move || {
+        let _job = job;
+        message.images.iter().try_for_each(|image| pools.complete_arrival(image, transit))
+    };
+    Ok(tokio::task::spawn_blocking(complete).await??)
 }
 
 /// Runs the received VM, if the commit has made this node its owner.

@@ -22,6 +22,10 @@ pub(super) struct Written {
     bytes: u64,
     /// The pages are those of the file, not those of the disk.
     of_file: bool,
+    /// `pages` has all that may hold data: see [`Image::declare_data`].
+    covers_data: bool,
+    /// The pages that may have held data when the recording began, if that is known.
+    used: Mutex<Option<PageSet>>,
 }
 
 impl Written {
@@ -52,8 +56,35 @@ impl Image {
     }
 
     fn record(&self, bytes: u64, of_file: bool) {
-        let record = Written { pages: Mutex::default(), bytes, of_file };
-        *self.written.write().unwrap_or_else(PoisonError::into_inner) = Some(record);
+        let mut written = self.written.write().unwrap_or_else(PoisonError::into_inner);
+        let covering = written.take().filter(|it| it.covers_data && !of_file);
+        let used = Mutex::new(covering.map(|it| std::mem::take(&mut *it.pages())));
+        let pages = Mutex::default();
+        *written = Some(Written { pages, bytes, of_file, covers_data: false, used });
+    }
+
+    /// Says where a block device had data at some time since [`start_tracking`](Self::start_tracking). A migration that
+    /// begins the next recording reads only those ranges and what was written meanwhile, so nothing may be taken from
+    /// this one. `bounds` has the start and the end of each range in bytes.
+    pub fn declare_data(&self, bounds: &[u64]) {
+        let mut written = self.written.write().unwrap_or_else(PoisonError::into_inner);
+        let Some(record) = written.as_mut().filter(|it| !it.of_file) else { return };
+        for &[start, end] in bounds.as_chunks().0 {
+            record.pages().add(start, end.min(self.bytes()).saturating_sub(start));
+        }
+        record.covers_data = true;
+    }
+
+    /// Whether it is a block device, which cannot report its holes.
+    #[must_use]
+    pub fn is_device(&self) -> bool {
+        self.is_device
+    }
+
+    fn take_declared(&self) -> Option<PageSet> {
+        let written = self.written.read().unwrap_or_else(PoisonError::into_inner);
+        let mut used = written.as_ref()?.used.lock().unwrap_or_else(PoisonError::into_inner);
+        used.take()
     }
 
     /// Ends it; a second call does nothing.
@@ -206,6 +237,9 @@ impl Image {
     /// The pages that are in no [hole](Self::holes), as in [`take_written_words`](Self::take_written_words). The cost
     /// follows the data, not the disk's size.
     pub(crate) fn used_words(&self) -> impl Iterator<Item = (u64, u64)> {
+        if let Some(declared) = self.take_declared() {
+            return declared.into_words();
+        }
         let (mut used, mut next) = (PageSet::default(), 0_u64);
         let found = self.each_hole(|hole| {
             used.add(next * PAGE_SIZE, hole.start.saturating_sub(next) * PAGE_SIZE);
@@ -311,6 +345,25 @@ mod tests {
         let file = tempfile::tempfile().unwrap();
         file.set_len(bytes).unwrap();
         Image::from_file(file, Path::new("disk"), false).unwrap()
+    }
+
+    #[test]
+    fn declared_data_and_later_writes_are_the_used_pages_of_the_next_recording() {
+        let image = image(9 * PAGE_SIZE);
+        image.write_at(0, &[1; 9 * 4096]).unwrap();
+        let used = || image.used_words().collect::<Vec<_>>();
+        image.start_tracking();
+        image.write_at(2 * PAGE_SIZE, &[2]).unwrap();
+        image.declare_data(&[0, 1, 8 * PAGE_SIZE, u64::MAX]);
+        image.write_at(4 * PAGE_SIZE, &[2]).unwrap();
+        image.start_tracking();
+        assert_eq!(used(), [(0, 0b1_0001_0101)]);
+        assert!(image.take_written_runs().is_empty());
+        // Writes after the end of a recording are unknown.
+        image.declare_data(&[]);
+        image.stop_tracking();
+        image.start_tracking();
+        assert_eq!(used(), [(0, 0b1_1111_1111)]);
     }
 
     #[test]

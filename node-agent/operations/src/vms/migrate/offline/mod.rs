@@ -68,7 +68,8 @@ pub async fn target(
         // It takes no memory until it starts.
         view.placement.memory_bytes = 0;
     }
-    let target = choose_target(vms, caller, (vm, view), request, (&snapshot, &observations))?;
+    let target =
+        choose_target(vms, caller, (vm, view), request, (&snapshot, &observations)).await?;
     request.target = vms.peers.name_of(target);
     Ok(Some(target))
 }

@@ -242,7 +242,7 @@ fn to_copy(
         let files = SnapshotFile::local(pools, &record);
         if files.is_empty() {
             let cause =
-                format!("snapshot `{name}` is in an LVM thin pool, and cannot leave its node");
+                format!("snapshot `{name}` is in a local block pool, and cannot leave its node");
             return Err(
                 Failure::new(Reason::NotMigratable, cause).with_remedy("delete the snapshot first")
             );
