@@ -5,6 +5,7 @@ mod backends;
 mod bad_input;
 mod fencing;
 mod full;
+mod local_migration;
 pub(crate) mod smoke;
 mod suite;
 mod whole_disk;
@@ -37,6 +38,18 @@ fn every_driver() -> anyhow::Result<()> {
             ("conformance-lvm-iscsi", |site| suite::run(site, Driver::Lvm)),
             ("conformance-rbd", |site| suite::run(site, Driver::Rbd)),
         ],
+    )
+}
+
+/// The lease outlasts the restart of an agent.
+#[test]
+fn local_volumes_migrate() -> anyhow::Result<()> {
+    crate::run(
+        Release::oldest_usable(),
+        4 * LEASE_MS,
+        &[("local-migration-lvm-thin", |site| {
+            local_migration::run(site, local_migration::LVM_THIN)
+        })],
     )
 }
 

@@ -41,7 +41,7 @@ pub(super) fn run(site: &mut Site, driver: Driver) -> anyhow::Result<()> {
             site.wait_ready()?;
         }
     } else {
-        refused(site, &["vm", "migrate", vm.name(), "node2"], "not-migratable", "disk move")?;
+        super::local_migration::there_and_back(site, &vm)?;
     }
 
     step(site, "hot-plug an imported disk that holds the guest's own LVM");
