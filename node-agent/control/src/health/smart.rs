@@ -12,6 +12,9 @@ use crate::node::Node;
 /// A new disk is noticed within this time.
 const LIST_EVERY: Duration = Duration::from_secs(60);
 const READ_EVERY: Duration = Duration::from_secs(15 * 60);
+/// The last status, in the run directory. Without it, a restart would clear each warning until its
+/// disk is read, and the warning would be notified again.
+const SAVED: &str = "disks.json";
 
 /// When each disk was last read, by its name and ID.
 type Reads = BTreeMap<(String, String), Instant>;
@@ -19,10 +22,19 @@ type Reads = BTreeMap<(String, String), Instant>;
 /// Returns only if this agent does not scan disks.
 pub async fn follow(node: Arc<Node>) {
     let mut reads = Reads::new();
+    let saved = node.config.run_dir.join(SAVED);
+    if node.config.scans_disks() {
+        let known = std::fs::read(&saved).ok().and_then(|it| serde_json::from_slice(&it).ok());
+        node.health.disks.send_replace(known.unwrap_or_default());
+    }
     while node.config.scans_disks() {
         match disks::list().await {
             Ok(listed) => poll(&node, listed, &mut reads).await,
             Err(error) => tracing::debug!("cannot list the disks: {error}"),
+        }
+        let known = serde_json::to_vec(&*node.health.disks.borrow()).unwrap_or_default();
+        if let Err(error) = std::fs::write(&saved, known) {
+            tracing::debug!("cannot save the disks' status: {error}");
         }
         tokio::time::sleep(LIST_EVERY).await;
     }
