@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use proto_internal::Reason;
 
@@ -251,6 +251,12 @@ impl BlockDriver for Thin {
             run(&self.vg, &lvm("lvchange").args(ACTIVATE).args([self.path_of(&self.thin_pool)]))?;
         }
         self.sweep(&report);
+        let directory = Path::new(&self.context.spec.path);
+        let released =
+            crate::thin::lvm::release_stale_snapshot(&self.vg, &self.thin_pool, directory);
+        if let Err(error) = released {
+            tracing::warn!(pool = %self.context.name, "cannot release the metadata snapshot: {error}");
+        }
         Ok(())
     }
 
@@ -359,7 +365,8 @@ impl BlockDriver for Thin {
     }
 
     fn data_ranges(&self, name: &str) -> Result<Option<Vec<Range<u64>>>> {
-        let mapped = crate::thin::lvm::mapped(&self.vg, &self.thin_pool, &self.lv_name(name));
+        let (lv, directory) = (self.lv_name(name), Path::new(&self.context.spec.path));
+        let mapped = crate::thin::lvm::mapped(&self.vg, &self.thin_pool, &lv, directory);
         let image = self.context.reference(name);
         let warn = |error: &StorageError| {
             tracing::warn!(%image, "cannot find the disk's data, so all of it is read: {error}");

@@ -7,6 +7,7 @@
 //! | `volumes.rs`, `names.rs` | Volumes, and the durable table of their names |
 //! | `devices.rs` | The block devices of volumes |
 //! | `delta.rs` | Mapped and changed ranges |
+//! | `lvm.rs` | Mapped ranges in the thin pool of an `lvm-thin` pool |
 //! | `parts.rs` | The two files or LVs that hold the pool |
 //! | `target.rs`, `dm.rs` | The kernel's `thin-pool` target, and device-mapper's ioctls |
 //!

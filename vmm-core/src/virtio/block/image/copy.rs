@@ -69,7 +69,7 @@ impl Image {
     pub fn declare_data(&self, bounds: &[u64]) {
         let mut written = self.written.write().unwrap_or_else(PoisonError::into_inner);
         let Some(record) = written.as_mut().filter(|it| !it.of_file) else { return };
-        for &[start, end] in bounds.as_chunks().0 {
+        for &[start, end] in bounds.as_chunks::<2>().0 {
             record.pages().add(start, end.min(self.bytes()).saturating_sub(start));
         }
         record.covers_data = true;
