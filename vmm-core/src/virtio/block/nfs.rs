@@ -50,12 +50,6 @@ pub fn is_on_nfs(path: &Path) -> io::Result<bool> {
     reports_nfs(|found| unsafe { libc::statfs(path.as_ptr(), found) })
 }
 
-/// As [`is_on_nfs`], for an open file.
-pub(super) fn is_nfs_file(file: &File) -> io::Result<bool> {
-    // SAFETY: the descriptor is open, and `found` has room for the result.
-    reports_nfs(|found| unsafe { libc::fstatfs(file.as_raw_fd(), found) })
-}
-
 fn reports_nfs(statfs: impl FnOnce(*mut libc::statfs) -> libc::c_int) -> io::Result<bool> {
     let mut found = MaybeUninit::<libc::statfs>::zeroed();
     if statfs(found.as_mut_ptr()) != 0 {

@@ -266,14 +266,16 @@ impl Image {
         };
         // Before 2.2.2, ZFS can report data that was just written as a hole, and a copy would lose it.
         const ZFS_MAGIC: libc::__fsword_t = 0x2fc1_2fc1;
-        let is_zfs = super::sparse::file_system(&self.file)?.f_type == ZFS_MAGIC;
+        let found_on = super::sparse::file_system(&self.file)?.f_type;
+        // An SMB server may use ZFS.
+        let hides_data = found_on == ZFS_MAGIC || super::lock::SMB_MAGICS.contains(&found_on);
         self.each_part(0, bytes, |offset, Part { at, length }| {
             let Some(at) = at else {
                 add(offset, offset + length);
                 return Ok(());
             };
             let mut done = 0;
-            while done < length && !is_zfs {
+            while done < length && !hides_data {
                 let data = self.seek_from(at + done, libc::SEEK_DATA)?;
                 let data = data.map_or(length, |data| (data - at).min(length));
                 add(offset + done, offset + data);

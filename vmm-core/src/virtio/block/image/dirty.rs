@@ -1,6 +1,6 @@
-//! Limits how much unflushed guest data an image on NFS keeps in the page cache.
+//! Limits how much unflushed guest data an image on NFS, SMB or CephFS keeps in the page cache.
 //!
-//! Dirty pages count against the VM's cgroup memory limit. NFS has no cgroup writeback, so the
+//! Dirty pages count against the VM's cgroup memory limit. These have no cgroup writeback, so the
 //! kernel throttles the writer only at the whole host's dirty limit, long after the VM would have
 //! been killed for lack of memory. Local file systems need no help.
 
@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use super::Image;
-use crate::virtio::block::nfs::is_nfs_file;
+use super::lock::SMB_MAGICS;
+use super::sparse::file_system;
 
 /// For each image. The 16 disks that a VM can have stay within its cgroup's 256 MiB headroom.
 const LIMIT_BYTES: u64 = 12 << 20;
@@ -41,6 +42,11 @@ impl Dirty {
     }
 }
 
+fn is_remote(magic: libc::__fsword_t) -> bool {
+    const CEPH_MAGIC: libc::__fsword_t = 0x00c3_6400;
+    [libc::NFS_SUPER_MAGIC, CEPH_MAGIC].contains(&magic) || SMB_MAGICS.contains(&magic)
+}
+
 impl Image {
     /// Whether no write that a guest saw complete is only in the page cache, so that a failed writeback loses none.
     pub(crate) fn caches_nothing(&self) -> bool {
@@ -59,7 +65,7 @@ impl Image {
     /// Flushes the image if it has reached its limit. The guest learns of a failure at its next flush.
     pub(crate) fn make_cache_room(&self) -> io::Result<()> {
         // If the file system cannot be identified, flushing is the safe choice.
-        let is_limited = || is_nfs_file(&self.file).unwrap_or(true);
+        let is_limited = || file_system(&self.file).ok().is_none_or(|it| is_remote(it.f_type));
         if !self.is_cache_full() || !*self.dirty.limited.get_or_init(is_limited) {
             return Ok(());
         }

@@ -28,7 +28,7 @@ const BYTES_START: i64 = 1 << 62;
 const TAG_BITS: u32 = 28;
 
 /// SMB enforces locks: a shared one would block its own holder's writes. CIFS and SMB2 in `linux/magic.h`.
-const MANDATORY_LOCKS: [libc::c_long; 2] = [0xFF53_4D42, 0xFE53_4D42];
+pub(super) const SMB_MAGICS: [libc::c_long; 2] = [0xFF53_4D42, 0xFE53_4D42];
 
 /// The lock of a fenced generation of the same VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -178,7 +178,7 @@ fn enforces_locks(fd: RawFd) -> bool {
         libc::fstatfs(fd, found.as_mut_ptr());
         found.assume_init()
     };
-    MANDATORY_LOCKS.contains(&found.f_type)
+    SMB_MAGICS.contains(&found.f_type)
 }
 
 /// How one open image is locked.
