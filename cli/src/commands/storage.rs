@@ -30,6 +30,8 @@ pub(crate) enum Command {
         clusterctl storage create data --kind replicated\n  \
         clusterctl storage create fast --kind replicated --disk S6B0NL0T1,S6B0NL0T2,S6B0NL0T3\n  \
         clusterctl storage create nas --kind nfs --server nas.example.com --export /srv/vms\n  \
+        clusterctl storage create isos --kind smb --server nas.example.com --share isos --user holdfast --password-file smb.password\n  \
+        clusterctl storage create files --kind cephfs --monitors mon1,mon2 --user holdfast --key-file ceph.key\n  \
         clusterctl storage create shared --kind shared-dir --path /mnt/nas/holdfast\n  \
         clusterctl storage create local --kind local-dir --path /srv/holdfast --create\n  \
         clusterctl storage create ceph --kind rbd --monitors mon1,mon2 --ceph-pool vms --user holdfast --key-file ceph.key\n  \
@@ -113,6 +115,11 @@ fn source(pool: &v1::Pool) -> String {
         "nfs" => {
             let (server, export) = (pool.server.clone(), pool.export.clone());
             NfsShare { server, export, version: NfsVersion::default() }.to_string()
+        }
+        "smb" => format!("//{}/{}{}", pool.server, pool.share, pool.subdir),
+        "cephfs" => {
+            let fs_name = if pool.fs_name.is_empty() { "CephFS" } else { pool.fs_name.as_str() };
+            format!("{fs_name}{} on {}", pool.subdir, pool.monitors.join(", "))
         }
         "replicated" => {
             let nodes =

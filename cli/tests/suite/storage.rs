@@ -31,6 +31,20 @@ fn flags_of_block_pools_become_fields() {
 }
 
 #[test]
+fn flags_of_smb_and_cephfs_pools_become_fields() {
+    let mock = Mock::start();
+    let smb = "--kind smb --server nas --share a,b --user ann --domain lab";
+    let pool = sent(&mock, &format!("{smb} --secret nas"));
+    assert!(pool["share"] == "a,b" && pool["domain"] == "lab", "{pool}");
+    let pool = sent(&mock, "--kind cephfs --monitors m --fs-name data --subdir /vms");
+    assert!(pool["fs_name"] == "data" && pool["subdir"] == "/vms", "{pool}");
+    for incomplete in [smb, "--kind cephfs"] {
+        let ran = run(&mock, &format!("storage create p {incomplete}"));
+        assert_eq!(ran.exit, Some(2), "{ran:?}");
+    }
+}
+
+#[test]
 fn a_key_is_read_from_its_file() {
     let mock = Mock::start();
     let file = mock.folder.path().join("key");

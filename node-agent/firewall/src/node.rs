@@ -73,6 +73,7 @@ impl ClusterTraffic {
         }
         // Open connections outlast a trial, so their loss would show only after it was confirmed.
         add(Out, Tcp, &[(111, 111), (2049, 2049)], false, "NFS");
+        add(Out, Tcp, &[(445, 445)], false, "SMB");
         add(Out, Tcp, &[(3260, 3260)], false, "iSCSI");
         add(Out, Tcp, &[(3300, 3300), (6789, 6789), (6800, 7568)], false, "Ceph");
         add(Out, Udp, &[(623, 623)], false, "IPMI fencing");

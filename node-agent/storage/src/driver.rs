@@ -18,7 +18,7 @@ use vmm_core::virtio::Image;
 
 use super::block::{ByRecord, Hold};
 use super::directory::{LocalDir, SharedDir};
-use super::nfs::Nfs;
+use super::mounted::Mounted;
 use super::{
     Arrival, Copied, Creator, DiskCopy, DiskRestore, ImageInfo, ImageKind, Import, MemoryCopy,
     PoolUsage, StorageError, Transit,
@@ -31,7 +31,7 @@ pub(crate) fn driver(record: &PoolRecord) -> &'static dyn StorageDriver {
     match record.kind {
         PoolKind::LocalDir => &LocalDir,
         PoolKind::SharedDir => &SharedDir,
-        PoolKind::Nfs => &Nfs,
+        PoolKind::Nfs | PoolKind::Smb | PoolKind::Cephfs => &Mounted,
         PoolKind::Replicated | PoolKind::Rbd | PoolKind::Lvm | PoolKind::LvmThin => &ByRecord,
     }
 }

@@ -1,7 +1,7 @@
 //! Storage pools and the images in them: kernels, initramfs, firmware, disks.
 //!
 //! The rest of the agent uses [`Pools`] and [`Pool`], which call the pool's driver. `driver.rs` has
-//! the interface; `directory/`, `nfs/` and `block/` implement it. `replicated/`, `rbd/` and `lvm/` are
+//! the interface; `directory/`, `mounted/` and `block/` implement it. `replicated/`, `rbd/` and `lvm/` are
 //! the drivers behind `block/`. Nothing here decides who may write a disk.
 //!
 //! Blocking; call it from a blocking thread.
@@ -17,7 +17,7 @@ mod kind;
 mod local_pools;
 mod loop_device;
 pub mod lvm;
-pub mod nfs;
+pub mod mounted;
 mod opened;
 mod outage;
 mod own_directories;

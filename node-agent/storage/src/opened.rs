@@ -6,8 +6,9 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use nix::errno::Errno;
-use nix::unistd::{Whence, lseek64};
+use nix::unistd::Whence;
 
+use super::directory::seek_extent;
 use super::directory::sparse::is_zero;
 use super::driver::OpenDisk;
 use super::{Pools, StorageError};
@@ -57,14 +58,14 @@ impl OpenImage {
         }
         let mut at = 0;
         while at < self.size_bytes() {
-            let start = match lseek64(self.file(), at.cast_signed(), Whence::SeekData) {
+            let start = match seek_extent(self.file(), at.cast_signed(), Whence::SeekData) {
                 Ok(start) => start,
                 Err(Errno::ENXIO) => break,
                 // A device reports no holes.
                 Err(Errno::EINVAL) => return read(at..self.size_bytes()),
                 Err(errno) => return Err(errno.into()),
             };
-            at = lseek64(self.file(), start, Whence::SeekHole)?.max(start + 1).cast_unsigned();
+            at = seek_extent(self.file(), start, Whence::SeekHole)?.max(start + 1).cast_unsigned();
             read(start.cast_unsigned()..at)?;
         }
         Ok(())

@@ -25,7 +25,9 @@ impl LateWrites {
             | PoolKind::LvmThin
             | PoolKind::LocalDir
             | PoolKind::SharedDir
-            | PoolKind::Nfs => Self::Possible,
+            | PoolKind::Nfs
+            | PoolKind::Smb
+            | PoolKind::Cephfs => Self::Possible,
         }
     }
 

@@ -22,6 +22,7 @@ mod ha_operations;
 mod membership;
 mod memory;
 mod migration;
+mod mounted_pools;
 mod network;
 mod packaging;
 mod port;

@@ -38,7 +38,7 @@ pub use documents::{
 };
 pub use formats::config_backup as backup;
 pub use level::Level;
-pub use mounts::{NfsMount, TREE_TYPE, nfs_mounts, tree_mounts};
+pub use mounts::{NetworkMount, NfsMount, TREE_TYPE, network_mounts, nfs_mounts, tree_mounts};
 pub use values::MIGRATION_PORTS;
 pub use values::{AddressRange, FirewallPeer, InvalidMatch, PortRange};
 pub use values::{

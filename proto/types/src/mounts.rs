@@ -21,14 +21,33 @@ pub struct NfsMount {
 /// The NFS mounts in the text of a `mountinfo` file, in the order in which they were made.
 #[must_use]
 pub fn nfs_mounts(mountinfo: &str) -> Vec<NfsMount> {
-    let nfs_mount = |line: &str| {
+    let mounts = network_mounts(mountinfo).into_iter().filter(|it| it.fs_type.starts_with("nfs"));
+    mounts.map(|it| NfsMount { point: it.point, options: it.options }).collect()
+}
+
+/// A mount of NFS, SMB or CephFS.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NetworkMount {
+    /// The mount point.
+    pub point: String,
+    /// The type of the file system.
+    pub fs_type: String,
+    /// The file system's options, separated by commas.
+    pub options: String,
+}
+
+/// Those in the text of a `mountinfo` file, in the order in which they were made.
+#[must_use]
+pub fn network_mounts(mountinfo: &str) -> Vec<NetworkMount> {
+    const TYPES: [&str; 5] = ["nfs", "nfs4", "cifs", "smb3", "ceph"];
+    let network_mount = |line: &str| {
         let (mount, file_system) = line.split_once(" - ")?;
         let mut fields = file_system.split(' ');
-        fields.next().filter(|kind| ["nfs", "nfs4"].contains(kind))?;
+        let fs_type = fields.next().filter(|kind| TYPES.contains(kind))?.to_owned();
         let (point, options) = (unescape(mount.split(' ').nth(4)?), fields.nth(1)?.to_owned());
-        Some(NfsMount { point, options })
+        Some(NetworkMount { point, fs_type, options })
     };
-    mountinfo.lines().filter_map(nfs_mount).collect()
+    mountinfo.lines().filter_map(network_mount).collect()
 }
 
 fn mount_of_tree(line: &str) -> Option<String> {
@@ -53,7 +72,9 @@ mod tests {
     fn nfs_mounts_are_found_with_their_options() {
         let text = "30 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
                     31 30 0:9 / /proc/fs/nfsd rw - nfsd nfsd rw\n\
-                    32 30 0:7 / /mnt/a\\040b rw shared:5 - nfs4 [fd00::1]:/a rw,vers=4.2,hard\n";
+                    32 30 0:7 / /mnt/a\\040b rw shared:5 - nfs4 [fd00::1]:/a rw,vers=4.2,hard\n\
+                    33 30 0:8 / /mnt/smb rw - cifs //nas/VM\\040-\\040old rw,soft\n";
+        assert_eq!(network_mounts(text)[1].options, "rw,soft");
         let mount = NfsMount { point: "/mnt/a b".into(), options: "rw,vers=4.2,hard".into() };
         assert_eq!(nfs_mounts(text), [mount]);
     }

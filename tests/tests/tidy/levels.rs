@@ -62,6 +62,8 @@ const ADDED: &[(&str, u32)] = &[
     ("MappingKind::Pci", 1),
     ("MappingKind::Usb", 1),
     ("PoolKind::Nfs", 1),
+    ("PoolKind::Smb", 2),
+    ("PoolKind::Cephfs", 2),
     ("PoolKind::Replicated", 1),
     ("PoolKind::Rbd", 1),
     ("PoolKind::Lvm", 1),

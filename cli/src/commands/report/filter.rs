@@ -13,7 +13,7 @@ use toml::Value as Toml;
 const REMOVED: &str = "[removed]";
 
 /// The keys of type text that are kept, by their table. Tags are kept in all tables.
-const DOCUMENT_KEYS: [(&str, &str); 16] = [
+const DOCUMENT_KEYS: [(&str, &str); 17] = [
     ("vm", "cdroms cpu_flags"),
     ("vm.boot", "kernel initrd firmware order variables"),
     ("vm.disks", "image slot"),
@@ -26,6 +26,7 @@ const DOCUMENT_KEYS: [(&str, &str); 16] = [
         "storage.pools",
         "path server export vg network monitors ceph_pool device portal target thin_pool",
     ),
+    ("storage.pools", "share subdir fs_name"),
     ("networks.networks", "bridge uplink uplinks domain"),
     ("node.fencing.agents", "program"),
     ("realm", "servers issuer base_dn"),

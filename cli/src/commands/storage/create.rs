@@ -15,11 +15,11 @@ use crate::{input, output};
 /// The agent prepares the storage, then waits for the pool's other nodes.
 const BLOCK_POOL_LIMIT: Duration = Duration::from_secs(300);
 
-const NFS: &str = "NFS options";
+const NFS: &str = "NFS and SMB options";
 const REPLICATED: &str = "Replication options";
 const CEPH: &str = "Ceph options";
 const LVM: &str = "LVM options";
-const LOGIN: &str = "Ceph and iSCSI credentials";
+const LOGIN: &str = "SMB, Ceph and iSCSI credentials";
 
 #[derive(Debug, Args)]
 pub(crate) struct Create {
@@ -28,8 +28,8 @@ pub(crate) struct Create {
     /// Type of the pool
     #[arg(long)]
     kind: Kind,
-    /// Directory of the pool, the same path on every node. For nfs, the mount point [default:
-    /// /mnt/holdfast/NAME for nfs; /var/lib/holdfast/pools/NAME for replicated, rbd, lvm and
+    /// Directory of the pool, the same path on every node. For nfs, smb and cephfs, the mount point
+    /// [default: /mnt/holdfast/NAME for those; /var/lib/holdfast/pools/NAME for replicated, rbd, lvm and
     /// lvm-thin]
     #[arg(long, required_if_eq_any([("kind", "local-dir"), ("kind", "shared-dir")]))]
     path: Option<String>,
@@ -44,8 +44,8 @@ pub(crate) struct Create {
     #[arg(long, value_name = "TAG,...", value_delimiter = ',')]
     grant_tags: Vec<String>,
 
-    /// Host name or IP address of the NFS server
-    #[arg(long, value_name = "HOST", required_if_eq("kind", "nfs"), help_heading = NFS)]
+    /// Host name or IP address of the NFS or SMB server
+    #[arg(long, value_name = "HOST", required_if_eq_any([("kind", "nfs"), ("kind", "smb")]), help_heading = NFS)]
     server: Option<String>,
     /// Directory exported by the NFS server
     #[arg(long, value_name = "PATH", required_if_eq("kind", "nfs"), help_heading = NFS)]
@@ -53,6 +53,12 @@ pub(crate) struct Create {
     /// NFS protocol version. Discard frees space only with 4.2 [default: 4.2]
     #[arg(long, value_name = "VERSION", value_parser = ["4.2", "4.1", "3"], help_heading = NFS)]
     nfs_version: Option<String>,
+    /// Name of the SMB share
+    #[arg(long, value_name = "NAME", required_if_eq("kind", "smb"), help_heading = NFS)]
+    share: Option<String>,
+    /// Existing directory in the SMB share or the Ceph file system [default: /]
+    #[arg(long, value_name = "PATH", help_heading = NFS)]
+    subdir: Option<String>,
 
     /// Nodes that keep copies, separated by commas [default: all except witnesses]
     #[arg(long, value_name = "NODE", value_delimiter = ',', help_heading = REPLICATED)]
@@ -77,11 +83,14 @@ pub(crate) struct Create {
     verify_every: Option<TimeSpan>,
 
     /// Ceph monitors as HOST or HOST:PORT, separated by commas
-    #[arg(long, value_name = "HOST", value_delimiter = ',', required_if_eq("kind", "rbd"), help_heading = CEPH)]
+    #[arg(long, value_name = "HOST", value_delimiter = ',', required_if_eq_any([("kind", "rbd"), ("kind", "cephfs")]), help_heading = CEPH)]
     monitors: Vec<String>,
     /// Pool in the Ceph cluster
     #[arg(long, value_name = "POOL", required_if_eq("kind", "rbd"), help_heading = CEPH)]
     ceph_pool: Option<String>,
+    /// File system in the Ceph cluster, for cephfs [default: Ceph's default file system]
+    #[arg(long, value_name = "NAME", help_heading = CEPH)]
+    fs_name: Option<String>,
 
     /// For replicated and lvm-thin: create the volume group on these empty disks, one for each node.
     /// `clusterctl node disk list` shows their IDs
@@ -107,13 +116,16 @@ pub(crate) struct Create {
     #[arg(long, value_name = "NUMBER", requires = "portal", help_heading = LVM)]
     lun: Option<u32>,
 
-    /// Ceph user without `client.` [default: admin], or CHAP user
-    #[arg(long, help_heading = LOGIN)]
+    /// Ceph user without `client.` [default: admin], SMB user, or CHAP user
+    #[arg(long, required_if_eq("kind", "smb"), help_heading = LOGIN)]
     user: Option<String>,
+    /// Domain or workgroup of the SMB user
+    #[arg(long, help_heading = LOGIN)]
+    domain: Option<String>,
     /// File with the Ceph key or keyring, or `-` for standard input. Stored as a cluster secret
     #[arg(long, value_name = "FILE", conflicts_with = "password_file", help_heading = LOGIN)]
     key_file: Option<PathBuf>,
-    /// File with the CHAP password, or `-` for standard input. Stored as a cluster secret
+    /// File with the SMB or CHAP password, or `-` for standard input. Stored as a cluster secret
     #[arg(long, value_name = "FILE", requires = "user", help_heading = LOGIN)]
     password_file: Option<PathBuf>,
     /// Cluster secret that has the key or password, or that is to store it [default with a file:
@@ -131,6 +143,10 @@ pub(crate) enum Kind {
     SharedDir,
     /// An NFS export that each node mounts automatically
     Nfs,
+    /// An SMB share that each node mounts automatically. Not for the disks of HA VMs
+    Smb,
+    /// A Ceph file system that each node mounts automatically. Not for the disks of HA VMs
+    Cephfs,
     /// Two synchronous copies of each disk on the nodes' own disks
     Replicated,
     /// A pool of an existing Ceph cluster
@@ -147,6 +163,8 @@ impl From<Kind> for proto::documents::PoolKind {
             Kind::LocalDir => Self::LocalDir,
             Kind::SharedDir => Self::SharedDir,
             Kind::Nfs => Self::Nfs,
+            Kind::Smb => Self::Smb,
+            Kind::Cephfs => Self::Cephfs,
             Kind::Replicated => Self::Replicated,
             Kind::Rbd => Self::Rbd,
             Kind::Lvm => Self::Lvm,
@@ -167,6 +185,12 @@ pub(super) async fn run(session: &Session, create: Create) -> Result<(), Failure
         return Err(Failure::new(Exit::Usage, format!("cannot {what}"))
             .why("an lvm-thin pool needs a thin pool")
             .remedy("name one with --vg and --thin-pool, or create one with --disk"));
+    }
+    let has_password = create.password_file.is_some() || create.secret.is_some();
+    if matches!(create.kind, Kind::Smb) && !has_password {
+        return Err(Failure::new(Exit::Usage, format!("cannot {what}"))
+            .why("an smb pool needs a password")
+            .remedy("give it with --password-file, or name a cluster secret with --secret"));
     }
     let pool = Some(message(create, kind.word())?);
     let limit = if kind.capabilities().block { BLOCK_POOL_LIMIT } else { ANSWER_LIMIT };
@@ -216,6 +240,10 @@ fn message(create: Create, kind: &str) -> Result<v1::Pool, Failure> {
         server: create.server.unwrap_or_default(),
         export: create.export.unwrap_or_default(),
         nfs_version: create.nfs_version.unwrap_or_default(),
+        share: create.share.unwrap_or_default(),
+        subdir: create.subdir.unwrap_or_default(),
+        domain: create.domain.unwrap_or_default(),
+        fs_name: create.fs_name.unwrap_or_default(),
         vg: create.vg.unwrap_or_default(),
         nodes: create.nodes,
         encrypt: create.no_encrypt.then_some(false),

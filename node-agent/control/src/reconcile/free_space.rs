@@ -95,7 +95,9 @@ async fn watch_pools(node: &Node) {
         let pools = Pools::of(&read.value, node.cluster());
         measured.retain(|name, last| read.value.pools.get(name) == Some(&last.spec));
         for (name, spec) in &read.value.pools {
-            let is_slow = spec.vg.is_some() || matches!(spec.kind, PoolKind::Rbd | PoolKind::Nfs);
+            let is_slow = spec.vg.is_some()
+                || spec.kind == PoolKind::Rbd
+                || spec.kind.capabilities().managed_mount;
             let is_recent =
                 measured.get(name).is_some_and(|it| it.at.elapsed() < MEASURE_SLOW_EVERY);
             if is_slow && is_recent || !spec.includes(&node.name()) {

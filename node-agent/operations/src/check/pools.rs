@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use super::mounts::Mount;
 use super::{Finding, block_pools};
 use crate::reconcile::isolation::storage_of;
+use crate::storage::mounted::unsafe_option;
 use crate::storage::{LocalPools, Pool};
 
 const PROBE_LIMIT: Duration = Duration::from_secs(10);
@@ -78,7 +79,9 @@ fn block_directory(pool: &PoolRecord) -> Finding {
         Err(finding) => return finding,
     };
     match Mount::of(&directory).map(|mount| mount.fs_type) {
-        Some(fs_type) if ["tmpfs", "ramfs", "nfs", "nfs4", "cifs"].contains(&fs_type.as_str()) => {
+        Some(fs_type)
+            if ["tmpfs", "ramfs", "nfs", "nfs4", "cifs", "ceph"].contains(&fs_type.as_str()) =>
+        {
             Finding::failed(
                 format!("{} is on {fs_type}, not on a disk of this node", pool.path),
                 "mount a local file system there",
@@ -184,18 +187,9 @@ fn probe(pool: &PoolRecord) -> Result<PathBuf, Finding> {
     Ok(directory)
 }
 
-/// See nfs(5).
 fn unsafe_options(mount: &Mount) -> Vec<Finding> {
-    let options = mount.options.iter().filter(|_| mount.nfs_version().is_some());
-    let findings = options.filter_map(|option| {
-        let (risk, instead) = match option.as_str() {
-            "soft" | "softerr" => ("a slow server causes I/O errors and lost writes", "`hard`"),
-            "nolock" => ("other nodes do not see this node's disk locks", "`lock`"),
-            "local_lock=all" | "local_lock=posix" => {
-                ("other nodes do not see this node's disk locks", "`local_lock=none`")
-            }
-            _ => return None,
-        };
+    let findings = mount.options.iter().filter_map(|option| {
+        let (risk, instead) = unsafe_option(&mount.fs_type, option)?;
         Some(Finding::failed(
             format!("mounted with `{option}`: {risk}"),
             format!("mount {} with {instead}", mount.point.display()),
@@ -221,7 +215,9 @@ mod tests {
             found("nfs", "soft,nolock,local_lock=all"),
             ["soft", "nolock", "local_lock=all"]
         );
-        assert_eq!(found("cifs", "soft"), [""; 0]);
+        assert_eq!(found("cifs", "cache=loose,soft,nobrl"), ["cache=loose", "soft", "nobrl"]);
+        assert_eq!(found("cifs", "cache=strict,hard"), [""; 0]);
+        assert_eq!(found("ext4", "soft"), [""; 0]);
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 
 use cluster::{Consistency, FileChange, FileRefused, StoreError, Txn, TxnOutcome};
 use ha_manager::{ClusterState, admit_running};
-use proto::documents::{DocumentPath, PoolSpec};
+use proto::documents::DocumentPath;
 use proto::v1::config_client::ConfigClient;
 use proto::{Name, NodeId, Reason, Revision, VmId, keys, v1};
 use tonic::Response;
@@ -22,7 +22,8 @@ use crate::failure::Failure;
 use crate::failure::vm::more_room;
 use crate::ha::{Leader, Snapshot, await_heartbeats};
 use crate::peers::Peers;
-use crate::storage::{Pool, Pools, nfs};
+use crate::storage::mounted::Share;
+use crate::storage::{Pool, Pools};
 use crate::store::RecordError;
 use crate::store::events::stamped;
 
@@ -480,13 +481,15 @@ async fn look(
             }
             continue;
         }
-        if let Some(share) = storage.pools.get(&record.name).and_then(PoolSpec::nfs_share) {
+        if let Some(share) = storage.pools.get(&record.name).and_then(Share::of) {
             if let Err(reason) =
                 crate::reconcile::nfs::check_mount_point(record.path.as_ref(), &documents.config)
             {
                 refusals.push(Rejection::new(&path, Reason::InvalidDocument, reason));
-            } else if !dry_run && let Err(error) = nfs::create_pool(record, share).await {
-                refusals.push(Rejection::of(&path, error));
+            } else if !dry_run
+                && let Err(failure) = pools::prepare_share(documents, record, share).await
+            {
+                refusals.push(Rejection::of(&path, failure));
             }
             continue;
         }

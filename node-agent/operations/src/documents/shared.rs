@@ -41,6 +41,7 @@ fn definition(pool: &PoolSpec) -> PoolSpec {
         grant_tags: Vec::new(),
         monitors: None,
         user: None,
+        domain: None,
         secret: None,
         ..pool.clone()
     }

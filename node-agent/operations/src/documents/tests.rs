@@ -113,6 +113,26 @@ fn a_feature_above_the_level_is_refused_only_where_it_is_new() {
     assert!(second.fault.reason.starts_with("`pools.other.kind"), "{second:?}");
 }
 
+#[test]
+fn an_ha_vm_may_read_smb_and_cephfs_pools_but_not_write_to_them() {
+    let smb = "kind = 'smb'\nserver = 'a'\nshare = 'a'\nuser = 'a'\nsecret = 'a'";
+    for (pool, holds_qcow2) in [(smb, false), ("kind = 'cephfs'\nmonitors = ['a']", true)] {
+        let mut present = Present { level: Level::TWO, ..empty() };
+        let value = format!("{STORAGE}[pools.nas]\npath = '/mnt/nas'\n{pool}\n").into_bytes();
+        let stored = Versioned { value, revision: Revision(3) };
+        present.files.insert(keys::STORAGE_DOCUMENT.to_owned(), stored);
+        let write = |text: String| FileChange::write("vms/web.toml", text);
+        let with_ha = |text: String| write(text + "[ha]\nenabled = true\n");
+
+        judge(&present, &[write(web("nas/web"))]).unwrap();
+        assert_eq!(refusal(&present, with_ha(web("nas/web"))).reason, Reason::UnsupportedByPool);
+        let reads = web("shared/web").replace("shared/vmlinuz", "nas/vmlinuz");
+        judge(&present, &[with_ha(reads)]).unwrap();
+        let qcow2 = web("nas/web").replace("size =", "format = 'qcow2'\nsize =");
+        assert_eq!(judge(&present, &[write(qcow2)]).is_ok(), holds_qcow2, "{pool}");
+    }
+}
+
 const REPLICATED: &str = "[pools.shared]\nkind = 'replicated'\npath = '/srv/a'\n";
 
 /// With three nodes, and with `shared` as a replicated pool.

@@ -370,7 +370,7 @@ fn size(present: &Present, path: &str, spec: &VmSpec) -> Result<(), Rejection> {
 fn references(after: &Present, path: &str, spec: &VmSpec) -> Result<(), Rejection> {
     let refuse = |code, reason: String| Err(Rejection::new(path, code, reason));
     let pools = after.storage().pools;
-    for image in image_uses(spec).map(|used| used.image) {
+    for (image, written) in image_uses(spec).map(|used| (used.image, used.written)) {
         let Ok((pool, _)) = parse_image(&image) else { continue };
         match pools.get(&pool) {
             None => {
@@ -386,12 +386,20 @@ fn references(after: &Present, path: &str, spec: &VmSpec) -> Result<(), Rejectio
                     ),
                 );
             }
+            Some(entry) if spec.ha.enabled && written && !entry.kind.takes_ha_writes() => {
+                let reason = format!(
+                    "a highly available VM cannot write to `{image}`, because a pool of kind `{}` \
+                     cannot fence a failed node: move it, or set [ha] enabled = false",
+                    entry.kind.word()
+                );
+                return refuse(Reason::UnsupportedByPool, reason);
+            }
             Some(_) => {}
         }
     }
     for disk in spec.disks.iter().filter(|disk| disk.format != DiskFormat::Raw) {
         let Ok((pool, _)) = parse_image(&disk.image) else { continue };
-        if let Some(entry) = pools.get(&pool).filter(|entry| entry.kind.capabilities().block) {
+        if let Some(entry) = pools.get(&pool).filter(|entry| !entry.kind.holds_qcow2()) {
             let reason = format!(
                 "disk `{}` is qcow2, but a pool of kind `{}` holds only raw disks: import the \
                  image without `--kind qcow2`, and remove `format`",

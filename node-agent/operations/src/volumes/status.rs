@@ -159,7 +159,7 @@ fn settings(spec: &PoolSpec) -> BTreeMap<String, String> {
             ("replace_after", span(spec.replace_delay())),
             ("verify_every", spec.verify_interval().map_or_else(|| "never".to_owned(), span)),
         ],
-        PoolKind::Rbd => vec![("user", spec.ceph_user().to_owned())],
+        PoolKind::Rbd | PoolKind::Cephfs => vec![("user", spec.ceph_user().to_owned())],
         _ => Vec::new(),
     };
     let stored = serde_json::to_value(spec).unwrap_or_default();

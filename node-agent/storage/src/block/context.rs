@@ -148,7 +148,11 @@ impl Context {
             PoolKind::Rbd => rbd::driver(context),
             PoolKind::Lvm => lvm::shared_driver(context),
             PoolKind::LvmThin => lvm::thin_driver(context),
-            PoolKind::LocalDir | PoolKind::SharedDir | PoolKind::Nfs => {
+            PoolKind::LocalDir
+            | PoolKind::SharedDir
+            | PoolKind::Nfs
+            | PoolKind::Smb
+            | PoolKind::Cephfs => {
                 unreachable!("a context is made only for a block pool")
             }
         }

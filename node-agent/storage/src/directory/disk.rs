@@ -8,7 +8,7 @@ use vmm_core::virtio::{Image, Qcow2Header, open_undelegated};
 
 use super::{Directory, ImageInfo, Import, length, open_file, qcow2, variables};
 use crate::driver::{Disks, Volumes};
-use crate::{ImageKind, StorageError, nfs};
+use crate::{ImageKind, StorageError, mounted};
 
 impl Disks for Directory {
     fn create_disk(&self, image: &str, size_bytes: u64) -> Result<PathBuf, StorageError> {
@@ -41,7 +41,7 @@ impl Disks for Directory {
         }
         let path = self.writable_disk(name, disk, had_bytes)?;
         // A `shared-dir` or `local-dir` pool may be on NFS, too.
-        nfs::allow_discard(&path);
+        mounted::allow_discard(&path);
         Ok(path)
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::statvfs::{FsFlags, statvfs};
-use proto_types::record::PoolRecord;
+use proto_types::record::{PoolKind, PoolRecord};
 use proto_types::{Name, NodeId};
 
 use super::{Directory, open_file, read_file, sync_folder};
@@ -105,7 +105,8 @@ pub(crate) fn open_marked(
         return Err(StorageError::OtherPool { path, other: marker });
     }
     super::boot::remove_drafts(&path);
-    Ok(Arc::new(Directory::new(record.name.clone(), path)))
+    let is_smb = record.kind == PoolKind::Smb;
+    Ok(Arc::new(Directory { is_smb, ..Directory::new(record.name.clone(), path) }))
 }
 
 /// Opens the pool with its marker dropped from the page cache, and checks that it is writable.

@@ -406,6 +406,7 @@ pub(super) fn hidden_file(
     let mut options = OpenOptions::new();
     let file = open_undelegated(options.read(true).write(true).create_new(true).mode(0o640), &path);
     let file = file.map_err(StorageError::io("creating", &path))?;
+    super::smb::make_sparse(&file);
     Ok((path, file))
 }
 

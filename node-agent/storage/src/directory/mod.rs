@@ -10,6 +10,7 @@ mod drivers;
 mod import;
 mod memory;
 mod qcow2;
+mod smb;
 mod snapshot;
 mod snapshot_transfer;
 pub(super) mod sparse;
@@ -35,6 +36,7 @@ pub(super) use drivers::{
 pub use import::{ImageInfo, Import};
 pub use memory::MemoryCopy;
 pub(super) use memory::tags as memory_tags;
+pub(super) use smb::seek_extent;
 pub use snapshot::{Copied, DiskCopy, DiskRestore};
 pub(super) use snapshot::{clear, copy_in_use, length, lock};
 pub use snapshot_transfer::{SnapshotFile, SnapshotReader};
@@ -51,6 +53,8 @@ pub(super) struct Directory {
     name: Name,
     path: PathBuf,
     own_files: OwnFiles,
+    /// The pool is of kind `smb`.
+    is_smb: bool,
     /// The operation for which new files are created.
     pub(super) creator: Option<Creator>,
 }
@@ -59,6 +63,9 @@ impl Volumes for Directory {
     fn existing(&self, image: &str) -> Result<PathBuf, StorageError> {
         let path = self.image_path(image)?;
         match fs::symlink_metadata(&path) {
+            Ok(_) if self.is_misspelled(image)? => {
+                Err(StorageError::MissingImage { image: self.reference(image), path })
+            }
             Ok(found) if found.is_file() || found.file_type().is_block_device() => Ok(path),
             Ok(_) => Err(StorageError::NotAFile { image: self.reference(image), path }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -79,6 +86,10 @@ impl Volumes for Directory {
                 let found = file.metadata().map_err(StorageError::io("reading", &path))?;
                 if !found.is_file() {
                     // A block device: whatever it holds is its guest's.
+                    return Ok(path);
+                }
+                if used_as == ImageKind::Disk && self.is_locked_out(&file) {
+                    // It was checked when its VM started.
                     return Ok(path);
                 }
                 let content = Content::of(&file).map_err(StorageError::io("reading", &path))?;
@@ -158,7 +169,7 @@ impl Volumes for Directory {
 
 impl Directory {
     fn new(name: Name, path: PathBuf) -> Self {
-        Self { name, own_files: OwnFiles::of(&path), path, creator: None }
+        Self { name, own_files: OwnFiles::of(&path), path, is_smb: false, creator: None }
     }
 
     /// Opens a directory on this node's own disk, creating it if it is missing.

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::fstatvfs;
-use nix::unistd::{Whence, lseek64};
+use nix::unistd::Whence;
 use vmm_core::virtio::{Image, open_undelegated};
 
 use super::unfinished::{Unfinished, hidden, snapshot_path};
@@ -70,6 +70,9 @@ impl Snapshots for Directory {
         if !found.is_file() {
             return Err(StorageError::NotAFile { image: self.reference(image), path });
         }
+        if self.is_locked_out(&disk) {
+            return Err(self.locked_out(image));
+        }
         Ok(OpenDisk { file: disk, size_bytes: found.len(), hold: None })
     }
 
@@ -93,14 +96,14 @@ impl Snapshots for Directory {
         let size_bytes = copy.metadata().map_err(StorageError::io("reading", &from))?.len();
         let disk = open_undelegated(OpenOptions::new().read(true).write(true), &path);
         let disk = disk.map_err(StorageError::io("opening", &path))?;
-        lock(&disk, &path)?;
+        let _locked = locked(&disk, &path)?;
         // Found out now, and not in the middle.
         let room = has_room(&copy, &disk, &hidden(&from));
         if !room.map_err(StorageError::io("measuring", &path))? {
             let full = io::Error::from(ErrorKind::StorageFull);
             return Err(StorageError::io("restoring", path)(full));
         }
-        Ok(DiskRestore::new(FileRestore { copy, disk, path, size_bytes }))
+        Ok(DiskRestore::new(FileRestore { copy, disk, _locked, path, size_bytes }))
     }
 
     fn delete_copy(&self, name: &str, tag: &str) -> Result<(), StorageError> {
@@ -151,9 +154,14 @@ fn missing(error: io::Error, pool: &Directory, image: &str, path: &Path) -> Stor
 
 /// Locks a disk against VM processes for as long as `disk` is open.
 pub(crate) fn lock(disk: &File, path: &Path) -> Result<(), StorageError> {
+    locked(disk, path).map(drop)
+}
+
+/// On SMB the result must be kept: closing any descriptor of an open file ends its locks there.
+fn locked(disk: &File, path: &Path) -> Result<Image, StorageError> {
     // The lock belongs to the open file, which the clone shares.
     let shared = disk.try_clone().map_err(StorageError::io("opening", path))?;
-    let locked = Image::from_file(shared, path, false).and_then(|image| image.lock());
+    let locked = Image::from_file(shared, path, false).and_then(|it| it.lock().map(|()| it));
     locked.map_err(|error| StorageError::io("locking", path)(io::Error::other(error.to_string())))
 }
 
@@ -165,6 +173,7 @@ pub struct DiskRestore(Box<dyn Restore>);
 struct FileRestore {
     copy: File,
     disk: File,
+    _locked: Image,
     path: PathBuf,
     size_bytes: u64,
 }
@@ -390,7 +399,7 @@ pub(crate) fn copy_in_use(
 /// Where data or a hole begins, from `offset` on; `None`: nowhere up to the file's end.
 pub(super) fn seek(file: &File, offset: u64, what: Whence) -> io::Result<Option<u64>> {
     let offset = i64::try_from(offset).map_err(io::Error::other)?;
-    match lseek64(file, offset, what) {
+    match super::seek_extent(file, offset, what) {
         Ok(found) => Ok(u64::try_from(found).ok()),
         Err(Errno::ENXIO) => Ok(None),
         Err(errno) => Err(errno.into()),

@@ -16,12 +16,12 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags};
 use nix::sys::statvfs::fstatvfs;
-use nix::unistd::{Whence, linkat, lseek64};
+use nix::unistd::{Whence, linkat};
 use proto_types::DiskFormat;
 use vmm_core::virtio::Image;
 
 use super::import::{HIDDEN_PREFIX, hidden_file};
-use super::{Copied, qcow2, sparse};
+use super::{Copied, qcow2, seek_extent, sparse};
 use crate::block::Incoming;
 use crate::{Creator, StorageError};
 
@@ -137,7 +137,7 @@ impl Staged {
         if let Some(volume) = &self.volume {
             return Ok(volume.next_data(offset));
         }
-        match lseek64(&self.file, offset.cast_signed(), Whence::SeekData) {
+        match seek_extent(&self.file, offset.cast_signed(), Whence::SeekData) {
             Ok(data) => Ok(data.cast_unsigned()),
             Err(Errno::ENXIO) => Ok(self.size()?.max(offset)),
             Err(Errno::EINVAL) => Ok(offset),

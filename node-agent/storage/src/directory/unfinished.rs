@@ -54,6 +54,7 @@ impl Unfinished {
         }
         let temporary = hidden(&target);
         let file = create(&temporary, flags).map_err(StorageError::io("creating", &temporary))?;
+        super::smb::make_sparse(&file);
         Ok((Self { temporary, target }, file))
     }
 

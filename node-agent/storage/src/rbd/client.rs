@@ -183,7 +183,7 @@ impl Client {
 }
 
 /// The key in the output of `ceph auth get-key`, or the user's key in a keyring file.
-fn find_key<'a>(text: &'a str, user: &str) -> Option<&'a str> {
+pub(crate) fn find_key<'a>(text: &'a str, user: &str) -> Option<&'a str> {
     let section = format!("[client.{user}]");
     let lines = text.lines().map(str::trim).skip_while(|line| *line != section).skip(1);
     let mut lines = lines.take_while(|line| !line.starts_with('['));

@@ -21,7 +21,9 @@ use proto_internal::Reason;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+pub(crate) use client::find_key;
 pub use kernel::is_device;
+pub(crate) use monitors::Monitors;
 
 use self::client::Client;
 use self::kernel::Mapping;

@@ -16,7 +16,7 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 
 /// Monitors that all speak one protocol over one address family, as the kernel needs them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Monitors(Vec<SocketAddr>);
+pub(crate) struct Monitors(Vec<SocketAddr>);
 
 impl Monitors {
     pub(super) fn resolve(context: &Context) -> Result<Self> {
@@ -30,7 +30,7 @@ impl Monitors {
         Ok(monitors)
     }
 
-    fn of(names: &[String]) -> Self {
+    pub(crate) fn of(names: &[String]) -> Self {
         let resolved = names.iter().flat_map(|name| {
             let is_bare_v6 = name.parse::<std::net::Ipv6Addr>().is_ok();
             let with_port = split_host_port(name).filter(|_| !is_bare_v6);
@@ -47,12 +47,12 @@ impl Monitors {
         Self(all)
     }
 
-    pub(super) fn are_legacy(&self) -> bool {
+    pub(crate) fn are_legacy(&self) -> bool {
         self.0.iter().all(|address| address.port() == LEGACY_PORT)
     }
 
     /// Separated by commas, each after `prefix`.
-    pub(super) fn list(&self, prefix: &str) -> String {
+    pub(crate) fn list(&self, prefix: &str) -> String {
         self.0.iter().map(|address| format!("{prefix}{address}")).collect::<Vec<_>>().join(",")
     }
 }

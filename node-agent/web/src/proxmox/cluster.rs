@@ -155,6 +155,7 @@ pub(super) fn is_shared(pool: &Pool) -> bool {
 fn plugin(pool: &Pool) -> &str {
     match pool.kind.as_str() {
         "local-dir" | "shared-dir" => "dir",
+        "smb" => "cifs",
         "lvm-thin" => "lvmthin",
         "replicated" => "drbd",
         same => same,

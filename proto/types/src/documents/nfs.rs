@@ -1,4 +1,4 @@
-//! The NFS export behind a pool of kind `nfs`.
+//! The NFS export behind a pool of kind `nfs`, and the valid names of servers and shares.
 
 use core::net::{Ipv4Addr, Ipv6Addr};
 use std::fmt;
@@ -83,6 +83,17 @@ pub(super) fn is_export(export: &str) -> bool {
         && !export.chars().any(char::is_control)
 }
 
+/// The name of an SMB share. It never becomes part of the mount options, so it may have commas.
+pub(super) fn is_share(share: &str) -> bool {
+    (1..=80).contains(&share.chars().count())
+        && !share.chars().any(|letter| letter.is_control() || "\\/:*?\"<>|".contains(letter))
+}
+
+/// SMB takes a backslash for a separator.
+pub(super) fn is_subdir(subdir: &str) -> bool {
+    is_export(subdir) && !subdir.contains('\\')
+}
+
 #[cfg(test)]
 mod tests {
     use crate::documents::StorageDocument;
@@ -122,6 +133,27 @@ mod tests {
         let nested = "kind = \"nfs\"\nserver = \"nas\"\nexport = \"/a\"\n\
                       [pools.b]\nkind = \"local-dir\"\npath = \"/mnt/a/b\"";
         assert!(refused(nested).contains("nested"));
+    }
+
+    #[test]
+    fn smb_and_cephfs_keys_go_with_the_kind_and_hold_no_mount_options() {
+        let smb =
+            "kind = 'smb'\nserver = 'nas'\nshare = 'VM disks, é$'\nuser = 'a'\nsecret = 's'\n";
+        let cephfs = "kind = 'cephfs'\nmonitors = ['mon']\n";
+        pool(&format!("{smb}domain = 'lab.example'\nsubdir = '/a b'")).unwrap();
+        pool(&format!("{cephfs}fs_name = 'data'\nsubdir = '/a'")).unwrap();
+        for (keys, expected) in [
+            (smb.replace("secret = 's'", ""), "needs `secret`"),
+            (smb.replace("VM ", "VM/"), "`share` is refused"),
+            (smb.replace("'a'", "'a,soft'"), "`user` is refused"),
+            (format!("{smb}domain = 'a,soft'"), "`domain` is refused"),
+            (format!("{smb}subdir = '/a\\..'"), "`subdir` is refused"),
+            (format!("{cephfs}fs_name = 'a,ro'"), "`fs_name` is refused"),
+            (format!("{cephfs}share = 'a'"), "only for pools of kind `smb`"),
+        ] {
+            let error = pool(&keys).unwrap_err();
+            assert!(error.contains(expected), "{keys}: {error}");
+        }
     }
 
     #[test]

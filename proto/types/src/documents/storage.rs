@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::block_pool::{
     are_nodes, is_device, is_endpoint, is_identifier, is_storage_name, parse_network,
 };
-use super::nfs::{NfsShare, NfsVersion, is_export, is_server};
+use super::nfs::{NfsShare, NfsVersion, is_export, is_server, is_share, is_subdir};
 use super::parse::{Document, Faults};
 use crate::record::PoolRecord;
 use crate::schema::{Described, Shape, table};
@@ -31,6 +31,7 @@ table! {
         /// Pool type. `local-dir`: a separate directory on each node. `shared-dir`: one directory
         /// that you mount on all nodes (NFS or a cluster file system). `nfs`: shared like
         /// `shared-dir`, but every node mounts `export` from `server` at `path` automatically.
+        /// `smb` and `cephfs`: the same for an SMB share or a Ceph file system; HA VMs can only read them.
         /// `replicated`: each disk has two synchronous copies on the nodes' own disks. `rbd`: a pool
         /// of an existing Ceph cluster. `lvm`: a volume group on a LUN that all nodes reach.
         /// `lvm-thin`: an LVM thin pool on each node. All but `local-dir` and `lvm-thin` are shared. HA
@@ -53,7 +54,7 @@ table! {
             where "at most 256 tags of 1 to 64 letters, digits and _-+." => |tags| {
                 tags.len() <= 256 && tags.iter().all(|tag| super::is_tag(tag))
             };
-        /// NFS server. Required for kind `nfs`.
+        /// NFS or SMB server. Required for kinds `nfs` and `smb`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         server: Option<String>, otherwise "none",
             where "a host name or an IP address, without a port" => |server| server.as_deref().is_none_or(is_server);
@@ -64,6 +65,22 @@ table! {
         /// NFS protocol version. Only 4.2 frees space when a guest discards blocks.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         nfs_version: Option<NfsVersion>, otherwise "4.2";
+        /// Name of the SMB share. Required for kind `smb`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        share: Option<String>, otherwise "none",
+            where "1 to 80 characters that Windows allows in a file name" => |share| share.as_deref().is_none_or(is_share);
+        /// For `smb` and `cephfs`, an existing directory in the share or file system.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        subdir: Option<String>, otherwise "/",
+            where "an absolute path without `..` or backslashes" => |subdir| subdir.as_deref().is_none_or(is_subdir);
+        /// The domain or workgroup of an `smb` pool's `user`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        domain: Option<String>, otherwise "none",
+            where "letters, digits and `_.-:@`, starting with a letter or digit" => |domain| domain.as_deref().is_none_or(is_identifier);
+        /// The Ceph file system of a `cephfs` pool.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        fs_name: Option<String>, otherwise "Ceph's default file system",
+            where "at most 48 letters, digits, `_`, `.` and `-`, not starting with `.` or `-`" => |name| name.as_deref().is_none_or(is_storage_name);
         /// LVM volume group. Required for kinds `lvm` and `lvm-thin`. For `replicated`, a volume
         /// group that each node has, to keep disks in logical volumes instead of files.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -98,7 +115,7 @@ table! {
         /// and linked clones. `storage create` sets it, and `storage convert` converts existing disks.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         thin: Option<bool>, otherwise "false";
-        /// Ceph monitors. Required for kind `rbd`.
+        /// Ceph monitors. Required for kinds `rbd` and `cephfs`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         monitors: Option<Vec<String>>, otherwise "none",
             where "1 to 16 host names or IP addresses, each with an optional port" => |monitors| monitors.as_ref().is_none_or(|all| (1..=16).contains(&all.len()) && all.iter().all(|one| is_endpoint(one)));
@@ -106,11 +123,12 @@ table! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ceph_pool: Option<String>, otherwise "none",
             where "at most 48 letters, digits, `_`, `.` and `-`, not starting with `.` or `-`" => |pool| pool.as_deref().is_none_or(is_storage_name);
-        /// For `rbd`, the Ceph user without `client.`. For `lvm`, the iSCSI CHAP user.
+        /// For `rbd` and `cephfs`, the Ceph user without `client.`. For `lvm`, the iSCSI CHAP user.
+        /// Required for kind `smb`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        user: Option<String>, otherwise "admin for `rbd`, none for `lvm`",
+        user: Option<String>, otherwise "admin for Ceph, none for `lvm`",
             where "letters, digits and `_.-:@`, starting with a letter or digit" => |user| user.as_deref().is_none_or(is_identifier);
-        /// The cluster secret that holds the Ceph key or the CHAP password of `user`.
+        /// The cluster secret that holds the Ceph key or the password of `user`. Required for kind `smb`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         secret: Option<Name>, otherwise "no authentication";
         /// The LUN of an `lvm` pool, if you connect it yourself. The path must lead to the same LUN
@@ -152,6 +170,10 @@ impl PoolSpec {
             ("server", self.server.is_some()),
             ("export", self.export.is_some()),
             ("nfs_version", self.nfs_version.is_some()),
+            ("share", self.share.is_some()),
+            ("subdir", self.subdir.is_some()),
+            ("domain", self.domain.is_some()),
+            ("fs_name", self.fs_name.is_some()),
             ("vg", self.vg.is_some()),
             ("nodes", self.nodes.is_some()),
             ("encrypt", self.encrypt.is_some()),
@@ -232,6 +254,10 @@ pub enum PoolKind {
     SharedDir,
     /// An NFS export that the agents mount.
     Nfs,
+    /// An SMB share that the agents mount.
+    Smb,
+    /// A directory of a Ceph file system that the agents mount.
+    Cephfs,
     /// Two synchronous copies of each disk on the nodes' own disks, kept by DRBD.
     Replicated,
     /// A pool of an existing Ceph cluster.
@@ -258,10 +284,12 @@ pub struct PoolCapabilities {
 
 impl PoolKind {
     /// Every kind.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 9] = [
         Self::LocalDir,
         Self::SharedDir,
         Self::Nfs,
+        Self::Smb,
+        Self::Cephfs,
         Self::Replicated,
         Self::Rbd,
         Self::Lvm,
@@ -274,7 +302,7 @@ impl PoolKind {
         let (shared, managed_mount, block) = match self {
             Self::LocalDir => (false, false, false),
             Self::SharedDir => (true, false, false),
-            Self::Nfs => (true, true, false),
+            Self::Nfs | Self::Smb | Self::Cephfs => (true, true, false),
             Self::Replicated | Self::Rbd | Self::Lvm => (true, false, true),
             Self::LvmThin => (false, false, true),
         };
@@ -285,6 +313,8 @@ impl PoolKind {
         match self {
             Self::LocalDir | Self::SharedDir | Self::Replicated => &[],
             Self::Nfs => &["server", "export"],
+            Self::Smb => &["server", "share", "user", "secret"],
+            Self::Cephfs => &["monitors"],
             Self::Rbd => &["monitors", "ceph_pool"],
             Self::Lvm => &["vg"],
             Self::LvmThin => &["vg", "thin_pool"],
@@ -296,6 +326,8 @@ impl PoolKind {
         let optional: &[&str] = match self {
             Self::LocalDir | Self::SharedDir | Self::LvmThin => &[],
             Self::Nfs => &["nfs_version"],
+            Self::Smb => &["subdir", "domain"],
+            Self::Cephfs => &["subdir", "fs_name", "user", "secret"],
             Self::Replicated => &[
                 "vg",
                 "nodes",
@@ -318,6 +350,20 @@ impl PoolKind {
         self.capabilities().shared
     }
 
+    /// Whether an HA VM may write to it. On SMB and CephFS, a failover could neither lock the failed
+    /// node out nor get past its locks.
+    #[must_use]
+    pub fn takes_ha_writes(self) -> bool {
+        self.is_shared() && !matches!(self, Self::Smb | Self::Cephfs)
+    }
+
+    /// Whether its disks can be qcow2. An SMB server lets nobody else read a running VM's disk, so
+    /// a migration's target could not read the header.
+    #[must_use]
+    pub fn holds_qcow2(self) -> bool {
+        !self.capabilities().block && self != Self::Smb
+    }
+
     /// The word in the document.
     #[must_use]
     pub fn word(self) -> &'static str {
@@ -325,6 +371,8 @@ impl PoolKind {
             Self::LocalDir => "local-dir",
             Self::SharedDir => "shared-dir",
             Self::Nfs => "nfs",
+            Self::Smb => "smb",
+            Self::Cephfs => "cephfs",
             Self::Replicated => "replicated",
             Self::Rbd => "rbd",
             Self::Lvm => "lvm",
@@ -334,8 +382,17 @@ impl PoolKind {
 }
 
 impl Described for PoolKind {
-    const SHAPE: Shape =
-        Shape::Words(&["local-dir", "shared-dir", "nfs", "replicated", "rbd", "lvm", "lvm-thin"]);
+    const SHAPE: Shape = Shape::Words(&[
+        "local-dir",
+        "shared-dir",
+        "nfs",
+        "smb",
+        "cephfs",
+        "replicated",
+        "rbd",
+        "lvm",
+        "lvm-thin",
+    ]);
 }
 
 impl StorageDocument {
@@ -391,7 +448,7 @@ impl StorageDocument {
         });
         if let Some((other, _)) = nested {
             let reason = format!(
-                "the directories of NFS pool `{name}` and pool `{other}` are nested: choose separate ones"
+                "the directories of mounted pool `{name}` and pool `{other}` are nested: choose separate ones"
             );
             faults.within("path", |faults| faults.add(reason));
         }

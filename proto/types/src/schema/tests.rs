@@ -104,11 +104,13 @@ fn example(kind: DocumentKind) -> &'static str {
 }
 
 /// No pool has every key, so these add to the example of a storage document.
-const BLOCK_POOLS: [&str; 5] = [
+const BLOCK_POOLS: [&str; 7] = [
     "kind = 'replicated'\nvg = 'data'\nnodes = ['n1', 'n2']\nencrypt = false\n\
      network = '10.0.1.0/24'\nresync_rate = '1GiB'\nreplace_after = '1h'\nverify_every = '7d'\n\
      thin = true\novercommit_limit = 200\ngrant_tags = ['a']\n",
     "kind = 'rbd'\nmonitors = ['mon']\nceph_pool = 'vms'\nuser = 'vms'\nsecret = 'ceph'\n",
+    "kind = 'smb'\nserver = 'nas'\nshare = 'a'\nsubdir = '/a'\ndomain = 'a'\nuser = 'a'\nsecret = 'a'\n",
+    "kind = 'cephfs'\nmonitors = ['mon']\nfs_name = 'a'\n",
     "kind = 'lvm'\nvg = 'san'\ndevice = '/dev/sdb'\n",
     "kind = 'lvm'\nvg = 'san'\nportal = 'san'\ntarget = 'iqn.2026-01.example:a'\nlun = 1\n",
     "kind = 'lvm-thin'\nvg = 'local'\nthin_pool = 'data'\n",
@@ -145,8 +147,18 @@ fn pc_example(kind: DocumentKind, path: &[&str], key: &str) -> Option<Toml> {
 }
 
 /// The keys without which the example of a pool is incomplete.
-const NEEDED_BY_KIND: [&str; 9] =
-    ["server", "export", "monitors", "ceph_pool", "device", "portal", "target", "lun", "thin_pool"];
+const NEEDED_BY_KIND: [&str; 10] = [
+    "server",
+    "export",
+    "share",
+    "monitors",
+    "ceph_pool",
+    "device",
+    "portal",
+    "target",
+    "lun",
+    "thin_pool",
+];
 
 /// The example of a type, or the first example of a block pool that `wanted` accepts.
 fn example_where(kind: DocumentKind, wanted: impl Fn(&str) -> bool) -> Toml {

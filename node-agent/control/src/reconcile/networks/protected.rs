@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use cluster::{Cluster, Consistency};
 use futures::future::join_all;
-use proto::documents::{PoolSpec, StorageDocument};
+use proto::documents::{PoolKind, PoolSpec, StorageDocument};
 use proto::v1::HasInterfaceRequest;
 use proto::v1::peer_client::PeerClient;
 use proto::{NodeId, keys};
@@ -28,6 +28,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
 /// rpcbind, NFS, and the registered port of mountd.
 const NFS: &[Ports] = &[(111, 111), (2049, 2049), (20048, 20048)];
+const SMB: &[Ports] = &[(139, 139), (445, 445)];
 /// The monitor's two protocols, and the other daemons on its host.
 const CEPH: &[Ports] = &[(3300, 3300), (6789, 6789), (6800, 7568)];
 const ISCSI: &[Ports] = &[(3260, 3260)];
@@ -106,9 +107,10 @@ impl Finder {
 }
 
 fn servers_of(pool: &PoolSpec) -> Vec<Host> {
-    let nfs = pool.server.iter().map(|it| server(it, NFS));
+    let ports = if pool.kind == PoolKind::Smb { SMB } else { NFS };
+    let files = pool.server.iter().map(|it| server(it, ports));
     let ceph = pool.monitors.iter().flatten().map(|it| server(it, CEPH));
-    nfs.chain(ceph).chain(pool.portal.iter().map(|it| server(it, ISCSI))).collect()
+    files.chain(ceph).chain(pool.portal.iter().map(|it| server(it, ISCSI))).collect()
 }
 
 /// The NFS server in a line of /proc/self/mounts. No document names that of a `shared-dir` pool.
@@ -174,6 +176,7 @@ mod tests {
         assert_eq!(server("[fd00::1]:99", &[]), host("fd00::1", &[(99, 99)]));
         for (keys, ports) in [
             ("kind = 'nfs'\nserver = 'nas'", NFS),
+            ("kind = 'smb'\nserver = 'nas'", SMB),
             ("kind = 'rbd'\nmonitors = ['nas']", CEPH),
             ("kind = 'lvm'\nportal = 'nas'", ISCSI),
         ] {

@@ -1,4 +1,4 @@
-//! Control loops for NFS on nodes that run VMs: mounting pools, and recalling delegations.
+//! Control loops on nodes that run VMs: mounting pools, and recalling NFS delegations.
 
 pub mod delegations;
 
@@ -14,15 +14,15 @@ use proto::{Revision, keys};
 use crate::config::Config;
 use crate::host::systemd;
 use crate::node::Node;
-use crate::storage::nfs::{Mounts, Wanted};
+use crate::storage::mounted::{Mounts, Share, Wanted};
 use crate::store::lenient;
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
 const MOUNT_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Keeps the cluster's `nfs` pools mounted, for the agent's life. Needs no quorum.
+/// Keeps the cluster's `nfs`, `smb` and `cephfs` pools mounted, for the agent's life. Needs no quorum.
 pub async fn keep_mounted(node: Arc<Node>) {
-    let mounts = Mounts::adopt(&node.config.run_dir);
+    let mounts = Mounts::adopt(node.cluster().clone(), &node.config.run_dir);
     loop {
         let read = node.cluster().get(keys::STORAGE_DOCUMENT, Consistency::Stale).await;
         let Ok((file, revision)) = read else {
@@ -75,7 +75,7 @@ pub(super) async fn changed(node: &Node, revision: Revision) {
 
 fn wanted(document: &StorageDocument, config: &Config) -> Wanted {
     let shares = document.pools.values().filter_map(|pool| {
-        let (share, path) = (pool.nfs_share()?, PathBuf::from(&pool.path));
+        let (share, path) = (Share::of(pool)?, PathBuf::from(&pool.path));
         let checked = check_mount_point(&path, config);
         checked.inspect_err(|reason| tracing::warn!("{share} is not mounted: {reason}")).ok()?;
         Some((path, share))

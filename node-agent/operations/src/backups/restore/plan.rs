@@ -319,8 +319,8 @@ impl Planner<'_> {
     ) -> Result<DiskSpec, Failure> {
         let pool = self.pool_for(&old.unwrap_or(like).image)?;
         let image = self.new_image(&pool, split(&like.image).1)?;
-        let is_block = self.kind_of(&image).is_some_and(|kind| kind.capabilities().block);
-        let format = if is_block { DiskFormat::Raw } else { like.format };
+        let is_raw = self.kind_of(&image).is_some_and(|kind| !kind.holds_qcow2());
+        let format = if is_raw { DiskFormat::Raw } else { like.format };
         let part = Part::Disk(u32::try_from(index).unwrap_or(u32::MAX));
         if !self.add(part, &image, ImageKind::of_disk(format)) {
             return Err(malformed(format!("it lacks disk {index}, `{}`", like.image)));
@@ -393,6 +393,11 @@ impl Planner<'_> {
             && image_uses(spec).any(|it| self.kind_of(&it.image).is_some_and(is_local))
         {
             notes.push("HA is disabled, because the VM uses a local pool".to_owned());
+            spec.ha.enabled = false;
+        }
+        let is_unfenced = |image: &str| self.kind_of(image).is_some_and(|it| !it.takes_ha_writes());
+        if spec.ha.enabled && image_uses(spec).any(|it| it.written && is_unfenced(&it.image)) {
+            notes.push("HA is disabled, because the VM writes to SMB or CephFS".to_owned());
             spec.ha.enabled = false;
         }
         self.plan.notes.extend(notes);

@@ -28,18 +28,16 @@ pub async fn create(
     let kind = parse_kind(&pool.kind)?;
     let wanted = Wanted { make_folders: create_folder, ..Wanted::default() };
     let mut pool = with_defaults(&documents, pool, kind);
-    if !kind.capabilities().block {
+    let is_block = kind.capabilities().block;
+    if !is_block && !kind.capabilities().managed_mount {
         add(&documents, &caller, &name, &pool, &wanted).await?;
         pool.secret_value.clear();
-        if kind.capabilities().managed_mount && !documents.config.node.witness {
-            await_mount(&PoolRecord { name, kind, path: pool.path.clone() }).await;
-        }
         return Ok(pool);
     }
     // Before the secret is stored, or a node of an older release is asked.
     let dry_run = Wanted { dry_run: true, ..Wanted::default() };
     add(&documents, &caller, &name, &pool, &dry_run).await?;
-    if let Some(host) = hosts::other_host(&documents, &pool).await? {
+    if is_block && let Some(host) = hosts::other_host(&documents, &pool).await? {
         let request = caller.request(v1::CreatePoolRequest { pool: Some(pool), create_folder })?;
         let answer = StorageClient::new(documents.peers.channel(host)?).create_pool(request).await;
         return Ok(answer
@@ -56,7 +54,11 @@ pub async fn create(
             }
             return Err(failure);
         }
-        pool.warnings = hosts::await_usable(&documents, &name, &pool).await;
+        if is_block {
+            pool.warnings = hosts::await_usable(&documents, &name, &pool).await;
+        } else if !documents.config.node.witness {
+            await_mount(&PoolRecord { name, kind, path: pool.path.clone() }).await;
+        }
         Ok::<v1::Pool, Failure>(pool)
     });
     creating.await?
@@ -87,7 +89,7 @@ fn parse_kind(word: &str) -> Result<PoolKind, Failure> {
 
 fn with_defaults(documents: &Documents, mut pool: v1::Pool, kind: PoolKind) -> v1::Pool {
     if pool.path.is_empty() && kind.capabilities().managed_mount {
-        pool.path = format!("{}/{}", storage::nfs::MOUNT_ROOT, pool.name);
+        pool.path = format!("{}/{}", storage::mounted::MOUNT_ROOT, pool.name);
     } else if pool.path.is_empty() && kind.capabilities().block {
         let path = documents.config.data_dir.join(storage::POOLS).join(&pool.name);
         pool.path = path.display().to_string();

@@ -12,6 +12,10 @@ pub(super) fn table(pool: &v1::Pool) -> Table {
         ("server", &pool.server),
         ("export", &pool.export),
         ("nfs_version", &pool.nfs_version),
+        ("share", &pool.share),
+        ("subdir", &pool.subdir),
+        ("domain", &pool.domain),
+        ("fs_name", &pool.fs_name),
         ("vg", &pool.vg),
         ("thin_pool", &pool.thin_pool),
         ("network", &pool.network),
@@ -63,6 +67,10 @@ pub fn message(name: &Name, spec: &PoolSpec) -> v1::Pool {
         server: text(spec.server.as_ref()),
         export: text(spec.export.as_ref()),
         nfs_version: text(spec.nfs_share().map(|share| share.version.word())),
+        share: text(spec.share.as_ref()),
+        subdir: text(spec.subdir.as_ref()),
+        domain: text(spec.domain.as_ref()),
+        fs_name: text(spec.fs_name.as_ref()),
         vg: text(spec.vg.as_ref()),
         nodes: spec.nodes.iter().flatten().map(ToString::to_string).collect(),
         encrypt: spec.encrypt,
@@ -94,6 +102,7 @@ mod tests {
     fn every_key_survives_the_message() {
         // No pool may have all of these, but serde does not check that.
         let text = "kind = 'nfs'\npath = '/a'\nserver = 'b'\nexport = '/c'\nnfs_version = '3'\n\
+                    share = 'p'\nsubdir = '/q'\ndomain = 'r'\nfs_name = 's'\n\
                     vg = 'd'\nnodes = ['e', 'f']\nencrypt = false\nnetwork = '10.0.0.0/8'\n\
                     resync_rate = '2MiB'\nreplace_after = '1h'\nverify_every = '0s'\n\
                     thin = true\novercommit_limit = 150\ngrant_tags = ['o']\n\

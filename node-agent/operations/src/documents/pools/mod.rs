@@ -12,4 +12,4 @@ pub use fields::message;
 pub(crate) use hosts::await_copies;
 pub use hosts::other_host;
 pub use make_thin::make_thin;
-pub(super) use prepare::{check_empty, check_path, check_secret, prepare};
+pub(super) use prepare::{check_empty, check_path, check_secret, prepare, prepare_share};

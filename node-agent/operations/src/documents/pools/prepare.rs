@@ -3,10 +3,12 @@
 use cluster::Consistency;
 use proto::record::{PoolKind, PoolRecord};
 use proto::{Name, Reason, keys};
+use zeroize::Zeroizing;
 
 use crate::documents::Documents;
 use crate::failure::Failure;
 use crate::storage::block::{Context, catalog};
+use crate::storage::mounted::{self, Share};
 use crate::storage::{Pools, check_pool_path};
 
 /// How many images a refusal names.
@@ -40,6 +42,23 @@ pub(in crate::documents) async fn prepare(
         context.driver().activate()
     };
     Ok(tokio::task::spawn_blocking(set_up).await??)
+}
+
+/// Mounts the share of a new pool once, to check and mark it.
+pub(in crate::documents) async fn prepare_share(
+    documents: &Documents,
+    pool: PoolRecord,
+    share: Share,
+) -> Result<(), Failure> {
+    let secret = match share.secret() {
+        None => Zeroizing::new(Vec::new()),
+        Some(name) => {
+            check_secret(documents, &pool.name, name).await?;
+            let value = documents.store.cluster().secret(name).await;
+            value.map_err(|error| Failure::new(Reason::FailedPrecondition, error))?
+        }
+    };
+    Ok(mounted::create_pool(pool, share, secret).await?)
 }
 
 /// Refuses a new pool in the agent's own directories.

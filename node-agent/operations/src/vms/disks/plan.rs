@@ -39,7 +39,7 @@ impl Plan {
             return Err(Failure::new(Reason::InvalidArgument, cause)
                 .with_remedy("choose another pool, or another name with `--name`"));
         }
-        let format = if pool.kind.capabilities().block { DiskFormat::Raw } else { from.format };
+        let format = if pool.kind.holds_qcow2() { from.format } else { DiskFormat::Raw };
         let to = DiskSpec { image, format, ..from.clone() };
         let mut plan = Self { vm: vm.clone(), pool, from, to, variables: Vec::new() };
         plan.variables = plan.apply(document)?.1;
@@ -82,6 +82,14 @@ impl Plan {
             return Err(Failure::new(Reason::SharedStorageRequired, cause)
                 .with_remedy("choose a shared pool, or set [ha] enabled = false"));
         }
+        if after.ha.enabled && !self.pool.kind.takes_ha_writes() {
+            let (vm, pool) = (&self.vm, &self.pool.name);
+            let cause = format!(
+                "VM `{vm}` is highly available, but pool `{pool}` cannot fence a failed node"
+            );
+            return Err(Failure::new(Reason::UnsupportedByPool, cause)
+                .with_remedy("choose another pool, or set [ha] enabled = false"));
+        }
         check_sharing(&after, std::iter::empty())
             .map_err(|error| Failure::new(Reason::InUse, error))?;
         let state = parse(&self.vm, present)?.state_images().into_iter().zip(after.state_images());
@@ -110,6 +118,16 @@ mod tests {
         let after = |kind| plan(DOCUMENT, "root", kind).unwrap().document(DOCUMENT).unwrap();
         assert_eq!(after(PoolKind::SharedDir), renamed);
         assert_eq!(after(PoolKind::Replicated), renamed.replace("qcow2", "raw"));
+    }
+
+    #[test]
+    fn a_disk_moves_to_smb_as_raw_and_only_without_ha() {
+        assert_eq!(plan(DOCUMENT, "root", PoolKind::Smb).unwrap().to.format, DiskFormat::Raw);
+        let with_ha = format!("{DOCUMENT}[ha]\nenabled = true\n");
+        for kind in [PoolKind::Smb, PoolKind::Cephfs] {
+            let refused = plan(&with_ha, "root", kind).err().map(|failure| failure.reason());
+            assert_eq!(refused, Some(Reason::UnsupportedByPool));
+        }
     }
 
     #[test]

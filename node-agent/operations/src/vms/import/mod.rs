@@ -60,7 +60,7 @@ impl Import {
         let kind = spec.ok_or_else(|| StorageError::UnknownPool(pool.clone()))?.kind;
         let disk_format = match header.disk_format.as_str() {
             "" | "raw" => DiskFormat::Raw,
-            "qcow2" if kind.capabilities().block => {
+            "qcow2" if !kind.holds_qcow2() => {
                 let cause = format!("pool `{pool}` holds only raw disks");
                 let refused = Failure::new(Reason::UnsupportedByPool, cause);
                 return Err(refused.with_remedy("omit --disk-format"));

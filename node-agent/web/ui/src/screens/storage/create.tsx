@@ -27,6 +27,8 @@ interface Kind {
   label: string;
   hint: string;
   shared: boolean;
+  /** HA VMs can read it, but not write to it. */
+  unfenced?: boolean;
   settings: Setting[];
 }
 
@@ -65,6 +67,33 @@ export const KINDS: Record<string, Kind | undefined> = {
       required("server", "Server", "nas.example.com"),
       required("export", "Export", "/srv/vms"),
       advanced("nfs_version", "NFS version", "4.2"),
+      advanced("path", "Mount point", "/mnt/holdfast/NAME"),
+    ],
+  },
+  smb: {
+    label: "SMB",
+    hint: "An SMB share that each node mounts automatically. Not for the disks of HA VMs.",
+    shared: true,
+    unfenced: true,
+    settings: [
+      required("server", "Server", "nas.example.com"),
+      required("share", "Share", "vms"),
+      required("user", "User", "holdfast"),
+      advanced("domain", "Domain", "None"),
+      advanced("subdir", "Directory in the share", "/"),
+      advanced("path", "Mount point", "/mnt/holdfast/NAME"),
+    ],
+  },
+  cephfs: {
+    label: "CephFS",
+    hint: "A Ceph file system that each node mounts automatically. Not for the disks of HA VMs.",
+    shared: true,
+    unfenced: true,
+    settings: [
+      required("monitors", "Monitors", "mon1, mon2"),
+      { key: "user", label: "Ceph user", placeholder: "admin" },
+      advanced("fs_name", "File system", "Ceph's default"),
+      advanced("subdir", "Directory in the file system", "/"),
       advanced("path", "Mount point", "/mnt/holdfast/NAME"),
     ],
   },
@@ -133,7 +162,9 @@ const settingsOf = ({ kind, iscsi }: Values) => [
   LIMIT,
 ];
 const isDirectory = ({ kind }: Values) => kind.endsWith("-dir");
-const takesSecret = ({ kind, iscsi }: Values) => kind === "rbd" || (kind === "lvm" && iscsi);
+const isCeph = ({ kind }: Values) => kind === "rbd" || kind === "cephfs";
+const takesSecret = (values: Values) =>
+  isCeph(values) || values.kind === "smb" || (values.kind === "lvm" && values.iscsi);
 const takesDisks = ({ kind }: Values) => kind === "replicated" || kind === "lvm-thin";
 const diskIds = (values: Values) =>
   takesDisks(values) ? values.disks.map((disk) => disk.slice(0, disk.lastIndexOf(" ("))) : [];
@@ -194,7 +225,8 @@ function PoolFields({ form }: { form: Form<Values> }) {
           {fields(false)}
           {takesSecret(values) && (
             <TextField
-              label={values.kind === "rbd" ? "Ceph key" : "CHAP password"}
+              label={isCeph(values) ? "Ceph key" : values.kind === "smb" ? "Password" : "CHAP password"}
+              required={values.kind === "smb"}
               type="password"
               autocomplete="new-password"
               {...form.bind("secret")}
@@ -262,7 +294,7 @@ export const createPool = ({ preset, stay }: { preset?: Partial<Values>; stay?: 
         isDirectory(values) && values.create && "--create",
         values.kind === "replicated" && [option("--nodes", values.nodes.join(",")), !values.encrypt && "--no-encrypt"],
         values.kind === "replicated" && !values.thin && "--no-thin",
-        takesSecret(values) && !!values.secret && [values.kind === "rbd" ? "--key-file" : "--password-file", "-"],
+        takesSecret(values) && !!values.secret && [isCeph(values) ? "--key-file" : "--password-file", "-"],
       ),
     run: (values) => {
       const typed = (key: string, text: string) =>

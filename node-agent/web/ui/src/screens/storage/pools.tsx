@@ -86,8 +86,15 @@ const Availability = ({ unavailable }: { unavailable: string }) => (
 );
 
 function locationOf(pool: Pool) {
+  if (pool.share) return `//${pool.server}/${pool.share}${pool.subdir}`;
+  if (pool.kind === "cephfs") return `${pool.fs_name || "CephFS"}${pool.subdir}`;
   if (pool.server) return `${pool.server}:${pool.export}`;
   return pool.ceph_pool || [pool.vg, pool.thin_pool].filter(Boolean).join("/") || pool.path;
+}
+
+function haOf({ kind }: { kind: string }) {
+  if (KINDS[kind]?.unfenced) return "Only for CD images and other read-only files";
+  return KINDS[kind]?.shared ? "Possible" : "Not possible";
 }
 
 const kindOf = ({ kind }: { kind: string }) => KINDS[kind]?.label ?? kind;
@@ -205,7 +212,7 @@ export function PoolPage({ name }: { name: string }) {
                 <Facts
                   items={[
                     ["Type", kindOf(pool)],
-                    ["HA VMs", KINDS[pool.kind]?.shared ? "Possible" : "Not possible"],
+                    ["HA VMs", haOf(pool)],
                     ...Object.entries(pool.settings)
                       .filter(([key]) => key !== "kind")
                       .map(([key, value]): [string, string] => [capitalize(key.replaceAll("_", " ")), value]),

@@ -1,4 +1,4 @@
-//! Keeps this node's NFS mounts in line with the configuration.
+//! Keeps this node's mounts in line with the configuration.
 //!
 //! Each mount point is handled on a thread of its own, so a server that hangs delays nothing else.
 //! Mounts outlive the agent. A file in the run directory lists those that it made: the next agent
@@ -10,34 +10,43 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use cluster::Cluster;
 use nix::mount::{MntFlags, umount2};
-use proto_types::documents::NfsShare;
+use tokio::runtime::Handle;
 
-use super::{command, failures, mount_options};
+use super::{Share, failures, mount_at};
 
 /// The pause before a mount point is checked again, or a failed attempt repeated.
 const AGAIN_AFTER: Duration = Duration::from_secs(2);
 
 /// Shares by mount point.
-pub type Wanted = BTreeMap<PathBuf, NfsShare>;
+pub type Wanted = BTreeMap<PathBuf, Share>;
 
 /// The kernel's side, which tests replace.
 pub trait System: Send + Sync + 'static {
     fn is_mounted(&self, path: &Path) -> bool;
-    fn mount(&self, share: &NfsShare, path: &Path) -> Result<(), String>;
+    fn mount(&self, share: &Share, path: &Path) -> Result<(), String>;
     fn unmount(&self, path: &Path) -> io::Result<()>;
 }
 
 #[derive(Debug)]
-pub struct Kernel;
+pub struct Kernel {
+    /// For the secrets of shares.
+    cluster: Cluster,
+    runtime: Handle,
+}
 
 impl System for Kernel {
     fn is_mounted(&self, path: &Path) -> bool {
-        mount_options(path).is_some()
+        mount_at(path).is_some()
     }
 
-    fn mount(&self, share: &NfsShare, path: &Path) -> Result<(), String> {
-        command::mount(share, path)
+    fn mount(&self, share: &Share, path: &Path) -> Result<(), String> {
+        let Some(name) = share.secret() else { return share.mount(&[], path) };
+        match self.runtime.block_on(self.cluster.secret(name)) {
+            Ok(secret) => share.mount(&secret, path),
+            Err(error) => Err(format!("cannot mount {share}: secret `{name}`: {error}")),
+        }
     }
 
     /// Neither lazy nor forced: a mount that is still in use stays.
@@ -62,13 +71,13 @@ struct State {
     /// Mount points that a thread is working on.
     busy: BTreeSet<PathBuf>,
     /// When each mount point was last handled, and what was wanted there.
-    handled: BTreeMap<PathBuf, (Instant, Option<NfsShare>)>,
+    handled: BTreeMap<PathBuf, (Instant, Option<Share>)>,
 }
 
 impl Mounts {
-    /// Takes over the mounts of the previous agent with this run directory.
-    pub fn adopt(run_dir: &Path) -> Arc<Self> {
-        Self::adopt_with(Kernel, run_dir)
+    /// Takes over the mounts of the previous agent with this run directory. Call it on the runtime.
+    pub fn adopt(cluster: Cluster, run_dir: &Path) -> Arc<Self> {
+        Self::adopt_with(Kernel { cluster, runtime: Handle::current() }, run_dir)
     }
 }
 
@@ -103,7 +112,7 @@ impl<S: System> Mounts<S> {
                 continue;
             }
             let (mounts, point) = (Arc::clone(self), path.clone());
-            let thread = std::thread::Builder::new().name("nfs-mount".to_owned());
+            let thread = std::thread::Builder::new().name("pool-mount".to_owned());
             match thread.spawn(move || mounts.handle(point, share)) {
                 Ok(_) => drop(state.busy.insert(path)),
                 Err(error) => report(&path, Err(format!("cannot start a thread: {error}"))),
@@ -111,16 +120,16 @@ impl<S: System> Mounts<S> {
         }
     }
 
-    fn handle(&self, path: PathBuf, wanted: Option<NfsShare>) {
+    fn handle(&self, path: PathBuf, wanted: Option<Share>) {
         report(&path, self.converge(&path, wanted.as_ref()));
         let mut state = self.state();
         state.busy.remove(&path);
         state.handled.insert(path, (Instant::now(), wanted));
     }
 
-    fn converge(&self, path: &Path, wanted: Option<&NfsShare>) -> Result<(), String> {
+    fn converge(&self, path: &Path, wanted: Option<&Share>) -> Result<(), String> {
         let ours = self.state().ours.get(path).cloned();
-        if let Some(old) = ours.filter(|ours| Some(ours) != wanted) {
+        if let Some(old) = ours.filter(|ours| !wanted.is_some_and(|it| it.is_served_by(ours))) {
             if self.system.is_mounted(path) {
                 let unmounted = self.system.unmount(path);
                 unmounted.map_err(|error| format!("cannot unmount {old}: {error}"))?;
@@ -136,7 +145,7 @@ impl<S: System> Mounts<S> {
         Ok(())
     }
 
-    fn set_ours(&self, path: &Path, share: Option<&NfsShare>) {
+    fn set_ours(&self, path: &Path, share: Option<&Share>) {
         let mut state = self.state();
         let before = match share {
             Some(share) => state.ours.insert(path.to_owned(), share.clone()),
@@ -174,7 +183,7 @@ fn report(path: &Path, outcome: Result<(), String>) {
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use proto_types::documents::NfsVersion;
+    use proto_types::documents::{NfsShare, NfsVersion};
 
     use super::*;
 
@@ -191,8 +200,8 @@ mod tests {
             self.mounted.lock().unwrap().contains_key(path)
         }
 
-        fn mount(&self, share: &NfsShare, path: &Path) -> Result<(), String> {
-            drop((share.server == "slow").then(|| self.slow.lock()));
+        fn mount(&self, share: &Share, path: &Path) -> Result<(), String> {
+            drop(share.to_string().starts_with("slow:").then(|| self.slow.lock()));
             if self.refuses.load(Ordering::SeqCst) {
                 return Err("away".to_owned());
             }
@@ -210,10 +219,9 @@ mod tests {
     }
 
     fn shares(pairs: &[(&str, &str)]) -> Wanted {
-        let share = |server: &str| NfsShare {
-            server: server.to_owned(),
-            export: "/srv".to_owned(),
-            version: NfsVersion::V4_2,
+        let share = |server: &str| {
+            let (server, export) = (server.to_owned(), "/srv".to_owned());
+            Share::Nfs(NfsShare { server, export, version: NfsVersion::V4_2 })
         };
         pairs.iter().map(|(path, server)| (path.into(), share(server))).collect()
     }

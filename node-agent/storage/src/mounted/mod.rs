@@ -1,26 +1,30 @@
-//! Pools of kind `nfs`, which the agent mounts, and what any pool on NFS needs.
+//! Pools that the agent mounts: the kinds `nfs`, `smb` and `cephfs`.
 //!
-//! Invariant: an `nfs` pool is used only while the mount table shows NFS at its path, so nothing is
-//! written into a bare mount point. Its marker is written only when the pool is created: an export
-//! that comes back empty is never taken for the pool.
+//! Invariant: such a pool is used only while the mount table shows its type of file system at its
+//! path, so nothing is written into a bare mount point. Its marker is written only when the pool is
+//! created: a share that comes back empty is never taken for the pool.
 
-mod command;
+mod cephfs;
 mod create;
 mod mounts;
+mod nfs;
+mod share;
+mod smb;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use proto_types::NodeId;
-use proto_types::record::PoolRecord;
-use vm_process::jail::NFS_DISK_GROUP;
-use vmm_core::virtio::is_on_nfs;
+use proto_types::record::{PoolKind, PoolRecord};
+use proto_types::{NetworkMount, NodeId};
 
+pub use cephfs::CephShare;
 pub use create::create_pool;
 pub use mounts::{Mounts, Wanted};
+pub(crate) use nfs::allow_discard;
+pub use share::Share;
+pub use smb::SmbShare;
 
 use super::StorageError;
 use super::directory::{self, MARKER, SharedDir, checked_path, open_marked, read_marker};
@@ -38,9 +42,9 @@ fn failures() -> MutexGuard<'static, BTreeMap<PathBuf, String>> {
 
 /// A shared directory that is usable only while the agent has it mounted.
 #[derive(Debug)]
-pub(super) struct Nfs;
+pub(super) struct Mounted;
 
-impl StorageDriver for Nfs {
+impl StorageDriver for Mounted {
     fn check_exists(&self, record: &PoolRecord) -> Result<(), StorageError> {
         SharedDir.check_exists(record)
     }
@@ -53,7 +57,7 @@ impl StorageDriver for Nfs {
 
     fn open(&self, record: &PoolRecord) -> Result<Arc<dyn Volumes>, StorageError> {
         let path = checked_path(&record.path)?;
-        open_marked(record, path, nfs_marker(record)?)
+        open_marked(record, path, marker(record)?)
     }
 
     fn probe(&self, record: &PoolRecord) -> Result<(), StorageError> {
@@ -69,8 +73,8 @@ impl StorageDriver for Nfs {
     }
 }
 
-/// The marker of an `nfs` pool, which is unavailable without one.
-fn nfs_marker(record: &PoolRecord) -> Result<String, StorageError> {
+/// The marker of a mounted pool, which is unavailable without one.
+fn marker(record: &PoolRecord) -> Result<String, StorageError> {
     require_mounted(record)?;
     let reason = match read_marker(Path::new(&record.path)) {
         Ok(Some(name)) => return Ok(name),
@@ -86,8 +90,13 @@ fn nfs_marker(record: &PoolRecord) -> Result<String, StorageError> {
 /// Fails unless the pool is safely mounted. Does not contact the server.
 fn require_mounted(record: &PoolRecord) -> Result<(), StorageError> {
     let path = Path::new(&record.path);
-    let checked = match mount_options(path) {
-        Some(options) => check_options(path, &options),
+    let types: &[&str] = match record.kind {
+        PoolKind::Smb => &["cifs", "smb3"],
+        PoolKind::Cephfs => &["ceph"],
+        _ => &["nfs", "nfs4"],
+    };
+    let checked = match mount_at(path) {
+        Some(mount) => check_options(types, path, &mount.fs_type, &mount.options),
         None => Err(failures().get(path).cloned().unwrap_or_else(|| {
             format!("{} is not mounted yet: the agent is trying to mount it", path.display())
         })),
@@ -95,57 +104,52 @@ fn require_mounted(record: &PoolRecord) -> Result<(), StorageError> {
     checked.map_err(|reason| StorageError::unavailable(record.name.clone(), reason))
 }
 
-/// The options of the NFS mount at `path`, if there is one. Its source is not compared: the kernel shows
+/// The network file system that is mounted at `path`, if any. Its source is not compared: the kernel shows
 /// the name by which an export was first mounted, and the marker identifies the pool anyway.
-fn mount_options(path: &Path) -> Option<String> {
+fn mount_at(path: &Path) -> Option<NetworkMount> {
     // Resolving the mount point itself would wait for its server.
     let point = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
     let table = fs::read("/proc/thread-self/mountinfo").ok()?;
-    let mounts = proto_types::nfs_mounts(&String::from_utf8_lossy(&table));
-    mounts.into_iter().rfind(|mount| Path::new(&mount.point) == point).map(|mount| mount.options)
+    let mounts = proto_types::network_mounts(&String::from_utf8_lossy(&table));
+    mounts.into_iter().rfind(|mount| Path::new(&mount.point) == point)
 }
 
-/// Refuses a mount, made by somebody else, that can lose writes or keeps locks from the server.
-fn check_options(path: &Path, options: &str) -> Result<(), String> {
-    const UNSAFE: [&str; 5] = ["soft", "softerr", "nolock", "local_lock=all", "local_lock=posix"];
-    match options.split(',').find(|option| UNSAFE.contains(option)) {
-        None => Ok(()),
-        Some(option) => Err(format!(
-            "{} is mounted with `{option}`, which is unsafe for VM disks: unmount it, and the agent mounts it again",
-            path.display()
-        )),
-    }
+/// Refuses a mount, made by somebody else, that is not of one of the `types`, can lose writes, or
+/// keeps locks from the server.
+fn check_options(types: &[&str], path: &Path, fs_type: &str, options: &str) -> Result<(), String> {
+    let is_unsafe = |option: &&str| unsafe_option(fs_type, option).is_some();
+    let fault = match options.split(',').find(is_unsafe) {
+        _ if !types.contains(&fs_type) => format!("is a mount of type {fs_type}"),
+        Some(option) => format!("is mounted with `{option}`, which is unsafe for VM disks"),
+        None => return Ok(()),
+    };
+    Err(format!("{} {fault}: unmount it, and the agent mounts it again", path.display()))
 }
 
-/// Lets a VM process discard blocks of a disk image on NFS: see [`NFS_DISK_GROUP`]. Without it the VM
-/// still runs, and its discards free no space.
-pub(super) fn allow_discard(path: &Path) {
-    if is_on_nfs(path).unwrap_or(false)
-        && let Err(error) = give_to_disk_group(path)
-    {
-        let path = path.display();
-        tracing::warn!(%path, "discard will free no space: cannot change the image's group: {error}");
+/// If a mount option endangers VM disks: the risk, and what to use instead. See nfs(5) and mount.cifs(8).
+pub fn unsafe_option(fs_type: &str, option: &str) -> Option<(&'static str, &'static str)> {
+    const LOCAL_LOCKS: &str = "other nodes do not see this node's disk locks";
+    match (fs_type, option) {
+        ("nfs" | "nfs4" | "cifs" | "smb3", "soft" | "softerr") => {
+            Some(("a slow server causes I/O errors and lost writes", "`hard`"))
+        }
+        ("nfs" | "nfs4", "nolock") => Some((LOCAL_LOCKS, "`lock`")),
+        ("nfs" | "nfs4", "local_lock=all" | "local_lock=posix") => {
+            Some((LOCAL_LOCKS, "`local_lock=none`"))
+        }
+        ("cifs" | "smb3", "nobrl") => Some((LOCAL_LOCKS, "`brl`")),
+        ("cifs" | "smb3", "cache=loose" | "cache=singleclient" | "cache=ro") => {
+            Some(("this node can read stale data after another has written", "`cache=none`"))
+        }
+        ("cifs" | "smb3", "nostrictsync") => {
+            Some(("a guest's flush does not reach the server's disks", "`strictsync`"))
+        }
+        _ => None,
     }
-}
-
-fn give_to_disk_group(path: &Path) -> std::io::Result<()> {
-    let found = fs::metadata(path)?;
-    if !found.is_file() {
-        return Ok(());
-    }
-    if found.gid() != NFS_DISK_GROUP {
-        chown(path, None, Some(NFS_DISK_GROUP))?;
-    }
-    if found.mode() & 0o060 != 0o060 {
-        fs::set_permissions(path, fs::Permissions::from_mode(found.mode() & 0o777 | 0o060))?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use proto_types::record::PoolKind;
-
     use super::*;
     use crate::{Pool, Pools};
 
@@ -166,9 +170,17 @@ mod tests {
 
     #[test]
     fn nfs_mounts_with_unsafe_options_are_refused() {
-        let check = |options| check_options(Path::new("/mnt/a"), options);
+        let check = |options| check_options(&["nfs"], Path::new("/mnt/a"), "nfs", options);
         check("rw,vers=4.2,hard,softreval,local_lock=none").unwrap();
         assert!(check("rw,vers=4.2,soft").unwrap_err().contains("`soft`"));
         assert!(check("rw,vers=3,hard,nolock").unwrap_err().contains("`nolock`"));
+    }
+
+    #[test]
+    fn an_smb_pool_refuses_a_soft_mount_and_another_file_system() {
+        let check = |fs_type, options| check_options(&["cifs"], Path::new("/a"), fs_type, options);
+        check("cifs", "rw,vers=3.1.1,cache=strict,hard").unwrap();
+        assert!(check("cifs", "rw,vers=3.1.1,cache=strict,soft").unwrap_err().contains("`soft`"));
+        assert!(check("nfs4", "rw,hard").unwrap_err().contains("of type nfs4"));
     }
 }

@@ -1,11 +1,16 @@
-//! Runs mount.nfs(8) and explains its failures.
+//! Runs mount.nfs(8) and explains its failures, and lets VMs discard blocks on NFS.
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::time::Duration;
 
 use proto_types::documents::NfsShare;
 use subprocess::{Error, Program};
+use vm_process::jail::NFS_DISK_GROUP;
+use vmm_core::virtio::is_on_nfs;
+
+use super::share::prepare_mount_point;
 
 const PROGRAM: &str = "/sbin/mount.nfs";
 /// docs/how-to/storage.md gives the reason for each.
@@ -42,21 +47,6 @@ fn mount_with(
     Err(format!("cannot mount {share}: {cause}"))
 }
 
-/// A mount must hide nothing: the path may be a typing error for a system directory.
-fn prepare_mount_point(path: &Path) -> Result<(), String> {
-    let shown = path.display();
-    if path.is_symlink() {
-        return Err(format!("the mount point {shown} is a symbolic link: give a directory"));
-    }
-    match fs::create_dir_all(path).and_then(|()| fs::read_dir(path)).map(|mut all| all.next()) {
-        Ok(None) => Ok(()),
-        Ok(Some(_)) => {
-            Err(format!("the mount point {shown} is not empty: empty it or choose another path"))
-        }
-        Err(error) => Err(format!("cannot create the mount point {shown}: {error}")),
-    }
-}
-
 /// Turns the error output of mount.nfs into a cause and a remedy.
 fn explain(output: &str, share: &NfsShare) -> String {
     let says = |phrases: &[&str]| phrases.iter().any(|phrase| output.contains(phrase));
@@ -86,10 +76,33 @@ fn explain(output: &str, share: &NfsShare) -> String {
     cause.to_owned()
 }
 
+/// Lets a VM process discard blocks of a disk image on NFS: see [`NFS_DISK_GROUP`]. Without it the VM
+/// still runs, and its discards free no space.
+pub(crate) fn allow_discard(path: &Path) {
+    if is_on_nfs(path).unwrap_or(false)
+        && let Err(error) = give_to_disk_group(path)
+    {
+        let path = path.display();
+        tracing::warn!(%path, "discard will free no space: cannot change the image's group: {error}");
+    }
+}
+
+fn give_to_disk_group(path: &Path) -> std::io::Result<()> {
+    let found = fs::metadata(path)?;
+    if !found.is_file() {
+        return Ok(());
+    }
+    if found.gid() != NFS_DISK_GROUP {
+        chown(path, None, Some(NFS_DISK_GROUP))?;
+    }
+    if found.mode() & 0o060 != 0o060 {
+        fs::set_permissions(path, fs::Permissions::from_mode(found.mode() & 0o777 | 0o060))?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
-
     use proto_types::documents::NfsVersion;
 
     use super::*;
