@@ -26,6 +26,8 @@ pub(crate) enum Pool {
     Nfs,
     /// `--kind nfs --nfs-version 3`.
     Nfs3,
+    /// An SMB or CephFS pool with this name, which the scenario creates with [`Site::create_pool`].
+    Mounted(&'static str),
     /// `--kind replicated`, with the default settings.
     Replicated,
     /// A block pool with this name, which the scenario creates with [`Site::create_pool`].
@@ -39,7 +41,7 @@ impl Pool {
             Self::Nfs => "nfs4",
             Self::Nfs3 => "nfs3",
             Self::Replicated => "data",
-            Self::Block(name) => name,
+            Self::Mounted(name) | Self::Block(name) => name,
         }
     }
 
@@ -207,6 +209,13 @@ impl Site {
     }
 
     fn wait_mounted(&self, pool: Pool) -> anyhow::Result<()> {
+        if let Pool::Mounted(name) = pool {
+            let read = format!("cat /mnt/holdfast/{name}/vmlinuz >/dev/null");
+            return self.lab.numbers().into_iter().try_for_each(|node| {
+                let what = format!("node{node} has mounted pool {name}");
+                wait_until(LIMIT, &what, || Ok(self.lab.sh(node, &read).is_ok()))
+            });
+        }
         let version = if pool == Pool::Nfs3 { "3" } else { "4.2" };
         // Reading the guest's boot files fills the page cache. Otherwise each first start would wait
         // seconds for 20 MB to cross the emulated network.
@@ -229,7 +238,9 @@ impl Site {
         }
         match pool {
             Pool::Replicated => return self.create_pool(pool, &["--kind", "replicated"]),
-            Pool::Block(name) => bail!("the scenario has not created pool {name}"),
+            Pool::Mounted(name) | Pool::Block(name) => {
+                bail!("the scenario has not created pool {name}")
+            }
             Pool::SharedDir | Pool::Nfs | Pool::Nfs3 => {}
         }
         let (server, export) = (qemu::address(SERVER), pool.export());

@@ -10,7 +10,7 @@ use tests::lab::qemu;
 use crate::site::{Pool, Site};
 
 const ISCSI_SERVER: &str = include_str!("../../../../deploy/debian/iscsi-server");
-const CEPH_SERVER: &str = include_str!("../../../../deploy/debian/ceph-server");
+pub(super) const CEPH_SERVER: &str = include_str!("../../../../deploy/debian/ceph-server");
 pub(super) const CHAP_USER: &str = "holdfast";
 pub(super) const CHAP_PASSWORD: &str = "lab-chap-secret";
 /// On node 1.
@@ -19,6 +19,8 @@ pub(super) const SECRET_FILE: &str = "/root/pool-secret";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Driver {
     Nfs,
+    Smb,
+    Cephfs,
     Replicated,
     ReplicatedVg,
     Rbd,
@@ -31,6 +33,8 @@ impl Driver {
     pub(super) fn pool(self) -> Pool {
         match self {
             Self::Nfs => Pool::Nfs,
+            Self::Smb => Pool::Mounted("smb"),
+            Self::Cephfs => Pool::Mounted("cephfs"),
             Self::Replicated => Pool::Replicated,
             Self::ReplicatedVg => Pool::Block("mirrored"),
             Self::Rbd => Pool::Block("ceph"),
@@ -48,6 +52,7 @@ impl Driver {
         let (pool, name) = (self.pool(), self.pool().name());
         let flags = match self {
             Self::Nfs | Self::Replicated => return site.provide(pool).map(|()| pool),
+            Self::Smb | Self::Cephfs => return super::mounted::provide(site, self),
             Self::ReplicatedVg => {
                 volume_groups(site, name, "true")?;
                 format!("--kind replicated --vg {name}")
@@ -96,7 +101,12 @@ fn volume_groups(site: &Site, vg: &str, then: &str) -> anyhow::Result<()> {
     site.lab.numbers().into_iter().try_for_each(|node| site.sh(node, &line).map(drop))
 }
 
-fn serve(site: &Site, name: &str, script: &str, arguments: &str) -> anyhow::Result<String> {
+pub(super) fn serve(
+    site: &Site,
+    name: &str,
+    script: &str,
+    arguments: &str,
+) -> anyhow::Result<String> {
     std::fs::write(site.lab.shared().join(name), script)?;
     let line = format!("bash /shared/{name} {arguments}");
     let output = site.lab.run(SERVER, &["sh", "-c", &line], b"", Duration::from_secs(600));

@@ -6,6 +6,7 @@ mod bad_input;
 mod fencing;
 mod full;
 mod local_migration;
+mod mounted;
 pub(crate) mod smoke;
 mod suite;
 mod whole_disk;
@@ -51,6 +52,19 @@ fn local_volumes_migrate() -> anyhow::Result<()> {
             local_migration::run(site, local_migration::LVM_THIN)
         })],
     )
+}
+
+/// It has a site of its own, like the next test: each fetches its server, which the lab's image lacks.
+#[test]
+fn smb_on_samba() -> anyhow::Result<()> {
+    let release = Release::oldest_usable();
+    crate::run(release, LEASE, &[("conformance-smb", |site| suite::run(site, Driver::Smb))])
+}
+
+#[test]
+fn cephfs_on_ceph() -> anyhow::Result<()> {
+    let release = Release::oldest_usable();
+    crate::run(release, LEASE, &[("conformance-cephfs", |site| suite::run(site, Driver::Cephfs))])
 }
 
 /// The module can be taken away only before a node has logged in to a target. The power cut comes before the

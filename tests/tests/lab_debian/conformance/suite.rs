@@ -9,7 +9,7 @@ use tests::lab::guest::Guest;
 use tests::lab::wait_until;
 
 use super::backends::{Driver, guest_lvm_image};
-use super::{disks, fencing, refused};
+use super::{disks, fencing, mounted, refused};
 use crate::operations::migrate;
 use crate::site::{LIMIT, Pool, Site, Spec, Vm, ha};
 
@@ -25,7 +25,8 @@ pub(super) fn run(site: &mut Site, driver: Driver) -> anyhow::Result<()> {
     site.provide(other)?;
 
     step(site, "start a VM on a new disk");
-    let spec = Spec { ha: is_shared, cmdline: "probe.announce=1", ..ha("web") };
+    let is_unfenced = matches!(pool, Pool::Mounted(_));
+    let spec = Spec { ha: is_shared && !is_unfenced, cmdline: "probe.announce=1", ..ha("web") };
     let mut vm = site.start(pool, spec, 1)?;
     check_new_disk(site, &vm)?;
     step(site, "refuse to delete what it uses");
@@ -67,9 +68,7 @@ pub(super) fn run(site: &mut Site, driver: Driver) -> anyhow::Result<()> {
     let with_memory = matches!(driver, Driver::Replicated | Driver::LvmThin);
     let mut create = vec!["vm", "snapshot", "create", vm.name(), "early"];
     create.extend(with_memory.then_some("--memory"));
-    let snapshot = while_writing(site, &vm, &create)?;
-    let cloned = while_writing(site, &vm, &["vm", "clone", vm.name(), &name])?;
-    site.lab.ctl(1, &["vm", "stop", vm.name()])?;
+    let (snapshot, cloned) = copy_and_stop(site, driver, &vm, &create, &name)?;
     step(site, "start the clone");
     let guest = Guest { name, ..vm.guest.clone() };
     let mut clone = Vm { guest, pool, boot_id: vm.boot_id.clone() };
@@ -84,7 +83,10 @@ pub(super) fn run(site: &mut Site, driver: Driver) -> anyhow::Result<()> {
     start_from(site, &mut vm, snapshot)?;
     site.lab.ctl(1, &["vm", "snapshot", "delete", vm.name(), "early"])?;
 
-    if is_shared {
+    if is_unfenced {
+        step(site, "refuse HA, and lose the session");
+        mounted::lose_session(site, driver, &mut vm)?;
+    } else if is_shared {
         step(site, "fail over");
         fencing::fail_over(site, driver, &mut vm)?;
     }
@@ -173,6 +175,29 @@ fn move_disk(site: &Site, vm: &mut Vm, target: Pool) -> anyhow::Result<()> {
     let left = disks(site, source)?;
     ensure!(!left.iter().any(|disk| disk.contains(vm.name())), "the source is left: {left:?}");
     site.wait_ready()
+}
+
+/// Takes a snapshot and a clone, and stops the VM. Returns how many records each may have.
+fn copy_and_stop(
+    site: &Site,
+    driver: Driver,
+    vm: &Vm,
+    snapshot: &[&str],
+    clone_name: &str,
+) -> anyhow::Result<(RangeInclusive<u64>, RangeInclusive<u64>)> {
+    let (clone, stop) = (["vm", "clone", vm.name(), clone_name], ["vm", "stop", vm.name()]);
+    if driver != Driver::Smb {
+        let records = (while_writing(site, vm, snapshot)?, while_writing(site, vm, &clone)?);
+        site.lab.ctl(1, &stop)?;
+        return Ok(records);
+    }
+    refused(site, snapshot, "unsupported-by-pool", "stop the VM")?;
+    site.wait_writes(vm, 1)?;
+    for command in [&stop[..], snapshot, &clone[..]] {
+        site.lab.ctl(1, command)?;
+    }
+    let records = site.read_records(vm)?.len() as u64;
+    Ok((records..=records, records..=records))
 }
 
 /// Runs a command that copies the disk. Returns how many records the copy may have, after the guest has written
