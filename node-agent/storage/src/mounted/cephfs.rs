@@ -90,10 +90,19 @@ impl CephShare {
                     self.user
                 );
             }
+            // The kernel replaces every error with this one until it has a map of the metadata servers.
+            Errno::EHOSTUNREACH => {
+                return format!(
+                    "Ceph denies access to client.{}, has no such file system, or does not answer \
+                     (`dmesg` tells which): check the user and its key, `fs_name`, the monitors, and \
+                     `ceph fs status`",
+                    self.user
+                );
+            }
             Errno::ENOENT => {
                 "Ceph has no such file system or directory: compare `fs_name` with `ceph fs ls`, and create `subdir`"
             }
-            Errno::ETIMEDOUT | Errno::EIO | Errno::EHOSTUNREACH => {
+            Errno::ETIMEDOUT | Errno::EIO => {
                 "Ceph does not answer: check the monitors, the metadata servers (`ceph fs status`) and the network"
             }
             Errno::ENODEV => {
