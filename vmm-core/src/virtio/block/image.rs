@@ -203,6 +203,10 @@ impl Image {
     /// thread each, as without this. It opens the file once more and makes rings, which a process in its jail may not.
     #[must_use]
     pub fn with_uring(self) -> Self {
+        if lock::enforces_locks(self.fd()) {
+            // The image's own lock would refuse reads through the second open file.
+            return self;
+        }
         let path = self.path.display();
         let urings = Urings::new(self.fd());
         let urings = urings.inspect_err(

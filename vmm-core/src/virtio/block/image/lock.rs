@@ -171,7 +171,7 @@ impl Writer {
     }
 }
 
-fn enforces_locks(fd: RawFd) -> bool {
+pub(super) fn enforces_locks(fd: RawFd) -> bool {
     let mut found = std::mem::MaybeUninit::<libc::statfs>::zeroed();
     // SAFETY: the kernel fills one `statfs`; all zeros are a valid one if it fails.
     let found = unsafe {
