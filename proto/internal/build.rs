@@ -91,6 +91,7 @@ const POOL_FIELDS: [(&str, &[&str]); 3] = [
             "portal",
             "target",
             "thin_pool",
+            "dataset",
         ],
     ),
     (

@@ -36,7 +36,8 @@ pub(crate) enum Command {
         clusterctl storage create local --kind local-dir --path /srv/holdfast --create\n  \
         clusterctl storage create ceph --kind rbd --monitors mon1,mon2 --ceph-pool vms --user holdfast --key-file ceph.key\n  \
         clusterctl storage create san --kind lvm --vg san --portal 192.0.2.9 --target iqn.2026-01.com.example:vms --lun 1\n  \
-        clusterctl storage create thin --kind lvm-thin --vg local --thin-pool data")]
+        clusterctl storage create thin --kind lvm-thin --vg local --thin-pool data\n  \
+        clusterctl storage create tank --kind zfs --dataset tank/holdfast")]
     Create(Box<create::Create>),
     /// Convert a replicated pool and its disks to thin volumes, while its VMs run
     ///
@@ -130,6 +131,7 @@ fn source(pool: &v1::Pool) -> String {
         "lvm" if device.is_empty() => format!("{vg} on {portal} {target}"),
         "lvm" => format!("{vg} on {device}"),
         "lvm-thin" => format!("{vg}/{thin_pool}"),
+        "zfs" => pool.dataset.clone(),
         _ => "-".to_owned(),
     }
 }

@@ -24,7 +24,9 @@ fn flags_of_block_pools_become_fields() {
     assert_eq!(pool["nodes"], json!(["n1", "n2"]));
     assert!(pool["encrypt"] == false && pool["replace_after"] == "1h", "{pool}");
     assert_eq!(sent(&mock, "--kind lvm --vg a --portal san --target iqn.a --lun 0")["lun"], 0);
-    for incomplete in ["rbd --ceph-pool a", "lvm-thin --vg a", "lvm --vg a --portal san --lun 1"] {
+    for incomplete in
+        ["rbd --ceph-pool a", "lvm-thin --vg a", "zfs", "lvm --vg a --portal san --lun 1"]
+    {
         let ran = run(&mock, &format!("storage create p --kind {incomplete}"));
         assert_eq!(ran.exit, Some(2), "{ran:?}");
     }

@@ -33,6 +33,7 @@ pub(crate) fn driver(record: &PoolRecord) -> &'static dyn StorageDriver {
         PoolKind::SharedDir => &SharedDir,
         PoolKind::Nfs | PoolKind::Smb | PoolKind::Cephfs => &Mounted,
         PoolKind::Replicated | PoolKind::Rbd | PoolKind::Lvm | PoolKind::LvmThin => &ByRecord,
+        PoolKind::Zfs => &ByRecord,
     }
 }
 

@@ -1,8 +1,8 @@
 //! Storage pools and the images in them: kernels, initramfs, firmware, disks.
 //!
 //! The rest of the agent uses [`Pools`] and [`Pool`], which call the pool's driver. `driver.rs` has
-//! the interface; `directory/`, `mounted/` and `block/` implement it. `replicated/`, `rbd/` and `lvm/` are
-//! the drivers behind `block/`. Nothing here decides who may write a disk.
+//! the interface; `directory/`, `mounted/` and `block/` implement it. `replicated/`, `rbd/`, `lvm/`
+//! and `zfs/` are the drivers behind `block/`. Nothing here decides who may write a disk.
 //!
 //! Blocking; call it from a blocking thread.
 
@@ -32,6 +32,7 @@ pub mod thin;
 mod transit;
 mod usage;
 mod uses;
+pub mod zfs;
 
 pub use creator::Creator;
 pub use directory::Staged;

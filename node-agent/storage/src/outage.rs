@@ -23,6 +23,7 @@ impl LateWrites {
             // A LUN's key belongs to the node, not to the VM, and a pending SCSI command times out.
             PoolKind::Lvm
             | PoolKind::LvmThin
+            | PoolKind::Zfs
             | PoolKind::LocalDir
             | PoolKind::SharedDir
             | PoolKind::Nfs

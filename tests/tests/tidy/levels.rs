@@ -68,6 +68,7 @@ const ADDED: &[(&str, u32)] = &[
     ("PoolKind::Rbd", 1),
     ("PoolKind::Lvm", 1),
     ("PoolKind::LvmThin", 1),
+    ("PoolKind::Zfs", 2),
     ("NfsVersion::V4_2", 1),
     ("NfsVersion::V4_1", 1),
     ("NfsVersion::V3", 1),

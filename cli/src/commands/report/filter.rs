@@ -24,7 +24,7 @@ const DOCUMENT_KEYS: [(&str, &str); 17] = [
     ("vm.snapshots", "timezone"),
     (
         "storage.pools",
-        "path server export vg network monitors ceph_pool device portal target thin_pool",
+        "path server export vg network monitors ceph_pool device portal target thin_pool dataset",
     ),
     ("storage.pools", "share subdir fs_name"),
     ("networks.networks", "bridge uplink uplinks domain"),
@@ -39,7 +39,7 @@ const DOCUMENT_KEYS: [(&str, &str); 17] = [
 /// The fields of API answers, and the keys of node-agent.toml, whose text is kept.
 const FIELDS: &str = "\
     activity address addresses advertise api_address author bios bridge carries ceph_pool checksum \
-    clients clock cluster_id cluster_name data_dir degraded detail device disarmed disarmed_by \
+    clients clock cluster_id cluster_name data_dir dataset degraded detail device disarmed disarmed_by \
     documents domain down effect enrol_address enrol_advertise enrol_listen error event events \
     export filter fingerprint found gateway gateway6 grant_tags health id ignored_by image \
     interface ip ip6 key kind kvm leader listen mac message migration_address monitors mount \

@@ -18,8 +18,10 @@ const BLOCK_POOL_LIMIT: Duration = Duration::from_secs(300);
 const NFS: &str = "NFS and SMB options";
 const REPLICATED: &str = "Replication options";
 const CEPH: &str = "Ceph options";
+const DISKS: &str = "Empty disks";
 const LVM: &str = "LVM options";
-const LOGIN: &str = "SMB, Ceph and iSCSI credentials";
+const ZFS: &str = "ZFS options";
+const LOGIN: &str = "Credentials";
 
 #[derive(Debug, Args)]
 pub(crate) struct Create {
@@ -29,8 +31,8 @@ pub(crate) struct Create {
     #[arg(long)]
     kind: Kind,
     /// Directory of the pool, the same path on every node. For nfs, smb and cephfs, the mount point
-    /// [default: /mnt/holdfast/NAME for those; /var/lib/holdfast/pools/NAME for replicated, rbd, lvm and
-    /// lvm-thin]
+    /// [default: /mnt/holdfast/NAME for those; /var/lib/holdfast/pools/NAME for replicated, rbd, lvm,
+    /// lvm-thin and zfs]
     #[arg(long, required_if_eq_any([("kind", "local-dir"), ("kind", "shared-dir")]))]
     path: Option<String>,
     /// Create the directory if it is missing on the connected node
@@ -92,9 +94,9 @@ pub(crate) struct Create {
     #[arg(long, value_name = "NAME", help_heading = CEPH)]
     fs_name: Option<String>,
 
-    /// For replicated and lvm-thin: create the volume group on these empty disks, one for each node.
-    /// `clusterctl node disk list` shows their IDs
-    #[arg(long, value_name = "ID,...", value_delimiter = ',', help_heading = LVM)]
+    /// For replicated, lvm-thin and zfs: create the volume group or zpool on these empty disks, one
+    /// for each node. `clusterctl node disk list` shows their IDs
+    #[arg(long, value_name = "ID,...", value_delimiter = ',', help_heading = DISKS)]
     disk: Vec<String>,
     /// Volume group. For replicated, keep the disks in this group on each node instead of in files
     /// [default with --disk: NAME]
@@ -116,13 +118,19 @@ pub(crate) struct Create {
     #[arg(long, value_name = "NUMBER", requires = "portal", help_heading = LVM)]
     lun: Option<u32>,
 
+    /// Dataset that each node creates for the disks, in a zpool that it has [default with --disk:
+    /// NAME/holdfast]
+    #[arg(long, value_name = "ZPOOL/NAME", help_heading = ZFS)]
+    dataset: Option<String>,
+
     /// Ceph user without `client.` [default: admin], SMB user, or CHAP user
     #[arg(long, required_if_eq("kind", "smb"), help_heading = LOGIN)]
     user: Option<String>,
     /// Domain or workgroup of the SMB user
     #[arg(long, help_heading = LOGIN)]
     domain: Option<String>,
-    /// File with the Ceph key or keyring, or `-` for standard input. Stored as a cluster secret
+    /// File with the Ceph key or keyring, or with a passphrase that encrypts a zfs pool; `-` for
+    /// standard input. Stored as a cluster secret
     #[arg(long, value_name = "FILE", conflicts_with = "password_file", help_heading = LOGIN)]
     key_file: Option<PathBuf>,
     /// File with the SMB or CHAP password, or `-` for standard input. Stored as a cluster secret
@@ -155,6 +163,8 @@ pub(crate) enum Kind {
     Lvm,
     /// An LVM thin pool on each node
     LvmThin,
+    /// A ZFS dataset on each node
+    Zfs,
 }
 
 impl From<Kind> for proto::documents::PoolKind {
@@ -169,6 +179,7 @@ impl From<Kind> for proto::documents::PoolKind {
             Kind::Rbd => Self::Rbd,
             Kind::Lvm => Self::Lvm,
             Kind::LvmThin => Self::LvmThin,
+            Kind::Zfs => Self::Zfs,
         }
     }
 }
@@ -191,6 +202,11 @@ pub(super) async fn run(session: &Session, create: Create) -> Result<(), Failure
         return Err(Failure::new(Exit::Usage, format!("cannot {what}"))
             .why("an smb pool needs a password")
             .remedy("give it with --password-file, or name a cluster secret with --secret"));
+    }
+    if matches!(create.kind, Kind::Zfs) && disks.is_empty() && create.dataset.is_none() {
+        return Err(Failure::new(Exit::Usage, format!("cannot {what}"))
+            .why("a zfs pool needs a dataset")
+            .remedy("name a new one with --dataset ZPOOL/NAME, or create a zpool with --disk"));
     }
     let pool = Some(message(create, kind.word())?);
     let limit = if kind.capabilities().block { BLOCK_POOL_LIMIT } else { ANSWER_LIMIT };
@@ -263,6 +279,7 @@ fn message(create: Create, kind: &str) -> Result<v1::Pool, Failure> {
         overcommit_limit: create.overcommit_limit,
         grant_tags: create.grant_tags,
         thin_pool: create.thin_pool.unwrap_or_default(),
+        dataset: create.dataset.unwrap_or_default(),
         secret_value,
         ..v1::Pool::default()
     })

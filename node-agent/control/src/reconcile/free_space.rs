@@ -96,6 +96,7 @@ async fn watch_pools(node: &Node) {
         measured.retain(|name, last| read.value.pools.get(name) == Some(&last.spec));
         for (name, spec) in &read.value.pools {
             let is_slow = spec.vg.is_some()
+                || spec.dataset.is_some()
                 || spec.kind == PoolKind::Rbd
                 || spec.kind.capabilities().managed_mount;
             let is_recent =

@@ -119,7 +119,8 @@ fn backing(pools: &Pools, image: &str) -> Option<Backing> {
     let (pool, volume) = parse_image(image).ok()?;
     let context = pools.block(&pool)?;
     if context.spec.kind != PoolKind::Replicated {
-        return (context.spec.kind == PoolKind::LvmThin).then_some(Backing::Thin);
+        let is_thin = matches!(context.spec.kind, PoolKind::LvmThin | PoolKind::Zfs);
+        return is_thin.then_some(Backing::Thin);
     }
     let key = VolumeRecord::key(&pool, volume);
     let (record, _) = context.get::<VolumeRecord>(&key, Consistency::Stale).ok()??;

@@ -16,6 +16,7 @@ mod mounts;
 mod networks;
 mod peers;
 mod pools;
+mod zfs;
 
 use std::sync::Arc;
 
@@ -144,6 +145,7 @@ pub async fn run(
     report.add("watchdog", host::watchdog(&protection));
     if let Some(node) = node {
         report.add("memory", memory::check(node).await?);
+        report.add("zfs cache", zfs::cache(config, node).await?);
         for network in node.store.networks(Consistency::Stale).await? {
             let name = format!("network {}", network.name);
             let findings = match network.overlay {

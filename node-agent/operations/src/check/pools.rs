@@ -15,7 +15,7 @@ use proto::record::PoolRecord;
 use tokio::sync::oneshot;
 
 use super::mounts::Mount;
-use super::{Finding, block_pools};
+use super::{Finding, block_pools, zfs};
 use crate::reconcile::isolation::storage_of;
 use crate::storage::mounted::unsafe_option;
 use crate::storage::{LocalPools, Pool};
@@ -58,9 +58,11 @@ async fn check_block(pool: PoolRecord, spec: PoolSpec) -> Checked {
     let record = pool.clone();
     let probe = move || {
         let mut findings = block_pools::missing(&spec);
+        findings.extend(zfs::missing(&spec));
         if findings.is_empty() {
             findings.push(block_directory(&record));
             findings.extend(block_pools::file_system_warning(&spec));
+            findings.extend(zfs::warnings(&spec));
         }
         Ok(findings)
     };

@@ -1,5 +1,5 @@
-//! Creates a pool on empty disks: checks everything, makes a volume group on each disk, and then
-//! adds the pool. Nothing is undone, because a repeated request continues where the last one stopped.
+//! Creates a pool on empty disks: checks everything, makes a volume group or zpool on each disk, and
+//! then adds the pool. Nothing is undone, because a repeated request continues where the last one stopped.
 
 use std::fs::File;
 use std::path::Path;
@@ -17,9 +17,13 @@ use crate::access::Caller;
 use crate::documents::pools;
 use crate::failure::Failure;
 use crate::storage::lvm::whole_disk::NewGroup;
+use crate::storage::zfs::whole_disk::NewZpool;
+use crate::storage::zfs::zpool_of;
 
 const THIN_POOL: &str = "data";
-const BY_HAND: &str = "create the volume group yourself and use --vg without --disk";
+const DATASET: &str = "holdfast";
+const BY_HAND: &str =
+    "create the volume group or zpool yourself, and use --vg or --dataset without --disk";
 
 impl NodeDisks {
     pub async fn create_pool(
@@ -31,11 +35,12 @@ impl NodeDisks {
         let pool = with_names(pool)?;
         pools::check_new(&self.documents, &caller, pool.clone()).await?;
         let chosen = self.choose(&caller, &pool, ids).await?;
+        let public = Pool { secret_value: Vec::new(), ..pool.clone() };
         for dry_run in [true, false] {
             let mut calls = Vec::new();
             for (node, disk) in &chosen {
                 let request =
-                    PrepareDiskRequest { disk: disk.clone(), pool: Some(pool.clone()), dry_run };
+                    PrepareDiskRequest { disk: disk.clone(), pool: Some(public.clone()), dry_run };
                 calls.push(self.prepare_on(&caller, *node, request));
             }
             join_all(calls).await.into_iter().collect::<Result<(), Failure>>()?;
@@ -104,7 +109,7 @@ impl NodeDisks {
         Ok(())
     }
 
-    /// Makes the pool's volume group on a disk of this node. The sender has checked the pool.
+    /// Makes the pool's volume group or zpool on a disk of this node. The sender has checked the pool.
     pub async fn prepare(&self, request: PrepareDiskRequest) -> Result<(), Failure> {
         let PrepareDiskRequest { disk: id, pool, dry_run } = request;
         let pool = pool.ok_or_else(|| Failure::new(Reason::InvalidArgument, "no pool is named"))?;
@@ -114,9 +119,16 @@ impl NodeDisks {
             vg: pool.vg,
             thin_pool: Some(pool.thin_pool).filter(|name| !name.is_empty()),
         };
+        let zpool = (pool.kind == PoolKind::Zfs.word()).then(|| NewZpool {
+            owner: group.owner.clone(),
+            name: zpool_of(&pool.dataset).to_owned(),
+        });
         let created = tokio::task::spawn_blocking(move || {
             let _held = held;
-            group.create(Path::new(&path), dry_run)
+            match zpool {
+                Some(zpool) => zpool.create(Path::new(&path), dry_run),
+                None => group.create(Path::new(&path), dry_run),
+            }
         });
         if let Err(error) = created.await? {
             return Err(Failure::new(
@@ -125,7 +137,7 @@ impl NodeDisks {
             ));
         }
         if !dry_run {
-            tracing::info!(disk = %id, pool = %pool.name, "the disk has the pool's volume group");
+            tracing::info!(disk = %id, pool = %pool.name, "the disk is ready for the pool");
         }
         Ok(())
     }
@@ -165,10 +177,20 @@ fn invalid(cause: String, remedy: &str) -> Failure {
 }
 
 fn with_names(mut pool: Pool) -> Result<Pool, Failure> {
+    if pool.kind == PoolKind::Zfs.word() {
+        if pool.dataset.is_empty() {
+            pool.dataset = format!("{}/{DATASET}", pool.name);
+        }
+        if pool.dataset.matches('/').count() > 1 {
+            let cause = format!("a new zpool does not have the parent of `{}`", pool.dataset);
+            return Err(invalid(cause, "use --dataset ZPOOL/NAME"));
+        }
+        return Ok(pool);
+    }
     let is_thin = pool.kind == PoolKind::LvmThin.word();
     if !is_thin && pool.kind != PoolKind::Replicated.word() {
         let cause = format!("a pool of kind `{}` cannot be created on a node's disks", pool.kind);
-        return Err(invalid(cause, "use the kind replicated or lvm-thin"));
+        return Err(invalid(cause, "use the kind replicated, lvm-thin or zfs"));
     }
     if pool.vg.is_empty() {
         pool.vg.clone_from(&pool.name);
@@ -194,8 +216,8 @@ fn usable<'a>(disks: &'a [NodeDisk], id: &str) -> Result<&'a NodeDisk, Failure> 
         return Err(Failure::new(Reason::FailedPrecondition, cause)
             .with_remedy(format!("choose another disk, or {BY_HAND}")));
     }
-    // LVM may be from an earlier attempt, which only the disk's node can tell.
-    if !["", "LVM"].contains(&disk.usage.as_str()) {
+    // LVM or ZFS may be from an earlier attempt, which only the disk's node can tell.
+    if !["", "LVM", "ZFS"].contains(&disk.usage.as_str()) {
         let cause = format!("{named} is in use ({}), and was not changed", disk.usage);
         return Err(Failure::new(Reason::DeviceHoldsData, cause)
             .with_remedy("choose an empty disk, or erase this one yourself"));

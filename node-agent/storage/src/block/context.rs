@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use zeroize::Zeroizing;
 
 use super::BlockDriver;
-use crate::{StorageError, lvm, rbd, replicated};
+use crate::{StorageError, lvm, rbd, replicated, zfs};
 
 type Result<T> = std::result::Result<T, StorageError>;
 
@@ -148,6 +148,7 @@ impl Context {
             PoolKind::Rbd => rbd::driver(context),
             PoolKind::Lvm => lvm::shared_driver(context),
             PoolKind::LvmThin => lvm::thin_driver(context),
+            PoolKind::Zfs => zfs::driver(context),
             PoolKind::LocalDir
             | PoolKind::SharedDir
             | PoolKind::Nfs

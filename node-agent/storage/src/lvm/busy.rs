@@ -12,16 +12,16 @@ fn held() -> MutexGuard<'static, BTreeSet<String>> {
 
 /// Holds a name until it is dropped.
 #[derive(Debug)]
-pub(super) struct Busy(String);
+pub(crate) struct Busy(String);
 
 impl Busy {
-    pub(super) fn wait(name: &str) -> Self {
+    pub(crate) fn wait(name: &str) -> Self {
         let free = RELEASED.wait_while(held(), |held| held.contains(name));
         free.unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
         Self(name.to_owned())
     }
 
-    pub(super) fn if_free(name: &str) -> Option<Self> {
+    pub(crate) fn if_free(name: &str) -> Option<Self> {
         let inserted = held().insert(name.to_owned());
         inserted.then(|| Self(name.to_owned()))
     }

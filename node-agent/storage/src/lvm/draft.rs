@@ -12,7 +12,7 @@ use crate::StorageError;
 use crate::block::Staged;
 
 /// What a draft needs of its driver.
-pub(super) trait Drafts: Debug + Send + Sync + 'static {
+pub(crate) trait Drafts: Debug + Send + Sync + 'static {
     /// Renames an LV to that of `volume`, unless that exists.
     fn publish(&self, lv: &str, volume: &str) -> Result<()>;
 
@@ -54,7 +54,7 @@ fn discard(driver: &impl Drafts, lv: &str) {
 
 /// An LV that is removed unless it is published.
 #[derive(Debug)]
-pub(super) struct Draft<D: Drafts> {
+pub(crate) struct Draft<D: Drafts> {
     driver: D,
     lv: String,
     volume: String,
@@ -64,12 +64,12 @@ pub(super) struct Draft<D: Drafts> {
 
 impl<D: Drafts> Draft<D> {
     /// `lv` and `busy` are from [`reserve_name`].
-    pub(super) fn new(driver: D, lv: &str, busy: Busy, volume: &str) -> Self {
+    pub(crate) fn new(driver: D, lv: &str, busy: Busy, volume: &str) -> Self {
         let (lv, volume) = (lv.to_owned(), volume.to_owned());
         Self { driver, lv, volume, published: false, _busy: busy }
     }
 
-    pub(super) fn open(self, device: PathBuf) -> Result<Box<dyn Staged>> {
+    pub(crate) fn open(self, device: PathBuf) -> Result<Box<dyn Staged>> {
         let opened = File::options().read(true).write(true).open(&device);
         let file = opened.map_err(StorageError::io("opening", &device))?;
         Ok(Box::new(OpenDraft { file, device, draft: self }))

@@ -26,7 +26,7 @@ pub(super) struct Device {
 }
 
 /// One line of a table: `size_bytes` at `start_bytes` are at `offset_bytes` of the device `number`.
-pub(super) fn linear(start_bytes: u64, size_bytes: u64, number: &str, offset_bytes: u64) -> String {
+pub(crate) fn linear(start_bytes: u64, size_bytes: u64, number: &str, offset_bytes: u64) -> String {
     format!("{} {} linear {number} {}\n", start_bytes / 512, size_bytes / 512, offset_bytes / 512)
 }
 
@@ -61,7 +61,7 @@ fn dmsetup(command: &str, name: &str) -> Program {
 }
 
 /// Creates the device for an LV, or replaces its table.
-pub(super) fn map(lv: &str, table: &str) -> Result<PathBuf> {
+pub(crate) fn map(lv: &str, table: &str) -> Result<PathBuf> {
     let name = device_name(lv);
     if find(&name).is_some() {
         dmsetup("load", &name).input(table).run()?;
@@ -75,7 +75,7 @@ pub(super) fn map(lv: &str, table: &str) -> Result<PathBuf> {
 
 /// Retries for some seconds: the kernel may release a closed device late, and a process that the agent is just
 /// starting has a copy of its descriptors.
-pub(super) fn unmap(lv: &str) -> Result<()> {
+pub(crate) fn unmap(lv: &str) -> Result<()> {
     let name = device_name(lv);
     if find(&name).is_some() {
         dmsetup("remove", &name).args(["--retry"]).run()?;
@@ -88,7 +88,7 @@ fn directory(pool: &Name) -> PathBuf {
 }
 
 /// Gives a volume a device with this table. Starts no program if it has that.
-pub(super) fn attach(pool: &Name, volume: &str, table: &str) -> Result<PathBuf> {
+pub(crate) fn attach(pool: &Name, volume: &str, table: &str) -> Result<PathBuf> {
     let (lv, note) = (lv_name(pool, volume), directory(pool).join(volume));
     if fs::read_to_string(&note).is_ok_and(|noted| noted == table)
         && let Some(device) = find(&device_name(&lv))
@@ -105,7 +105,7 @@ pub(super) fn attach(pool: &Name, volume: &str, table: &str) -> Result<PathBuf> 
 }
 
 /// Fails while the device is open.
-pub(super) fn detach(pool: &Name, volume: &str) -> Result<()> {
+pub(crate) fn detach(pool: &Name, volume: &str) -> Result<()> {
     unmap(&lv_name(pool, volume))?;
     let note = directory(pool).join(volume);
     match fs::remove_file(&note) {
@@ -116,7 +116,7 @@ pub(super) fn detach(pool: &Name, volume: &str) -> Result<()> {
     }
 }
 
-pub(super) fn attached(pool: &Name) -> Result<Vec<(String, PathBuf)>> {
+pub(crate) fn attached(pool: &Name) -> Result<Vec<(String, PathBuf)>> {
     let notes =
         match fs::read_dir(directory(pool)).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
             Ok(notes) => notes,

@@ -3,14 +3,14 @@
 //! A VM never gets a logical volume (LV) itself, but a device from `mapper.rs` with exactly the disk's size.
 //! On a shared LUN that device maps the LV's extents directly, so no LV is ever active on any node.
 
-mod busy;
-mod draft;
+pub(crate) mod busy;
+pub(crate) mod draft;
 mod group;
 pub(crate) mod growing;
 mod iscsi;
 mod lock;
-mod mapper;
-mod naming;
+pub(crate) mod mapper;
+pub(crate) mod naming;
 mod paths;
 pub mod plain;
 mod reservations;

@@ -16,7 +16,7 @@ const NAME_TAG: &str = "holdfast.name=";
 const SIZE_TAG: &str = "holdfast.size=";
 
 /// 64 bits that identify a text.
-pub(super) fn hash(text: &str) -> u64 {
+pub(crate) fn hash(text: &str) -> u64 {
     let sum = digest(&SHA256, text.as_bytes());
     sum.as_ref().iter().take(8).fold(0, |hash, byte| (hash << 8) | u64::from(*byte))
 }
@@ -79,7 +79,7 @@ pub(super) fn listing(all: impl Iterator<Item = Volume>) -> Vec<Volume> {
 }
 
 /// Refuses a size that a device with such blocks cannot have.
-pub(super) fn check_size(image: &str, size_bytes: u64, block_bytes: u64) -> Result<()> {
+pub(crate) fn check_size(image: &str, size_bytes: u64, block_bytes: u64) -> Result<()> {
     if size_bytes > 0 && size_bytes.is_multiple_of(block_bytes) {
         return Ok(());
     }

@@ -35,14 +35,23 @@ enum Progress {
     Done,
 }
 
+fn disk_at(device: &Path) -> Result<Lun> {
+    Lun::at(device).ok_or_else(|| {
+        misconfigured(format!("{} is not a block device: check the disk", device.display()))
+    })
+}
+
+/// Fails unless the device is unused, and zero at both ends.
+pub(crate) fn require_blank(device: &Path) -> Result<()> {
+    disk_at(device)?.require_blank()
+}
+
 impl NewGroup {
     /// Creates the group on `device`, which must be blank or from an earlier attempt. With
     /// `dry_run`, only checks that.
     pub fn create(&self, device: &Path, dry_run: bool) -> Result<()> {
         let _busy = Busy::wait("whole disks");
-        let disk = Lun::at(device).ok_or_else(|| {
-            misconfigured(format!("{} is not a block device: check the disk", device.display()))
-        })?;
+        let disk = disk_at(device)?;
         let progress = self.progress(&disk)?;
         if progress == Progress::Done {
             return Ok(());

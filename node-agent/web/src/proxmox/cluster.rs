@@ -149,7 +149,7 @@ fn pools_of<'a>(call: &Call, node: &Node, pools: &'a [Pool]) -> Vec<PoolOnNode<'
 const CONTENT: &str = "images,iso";
 
 pub(super) fn is_shared(pool: &Pool) -> bool {
-    !matches!(pool.kind.as_str(), "local-dir" | "lvm-thin")
+    !matches!(pool.kind.as_str(), "local-dir" | "lvm-thin" | "zfs")
 }
 
 fn plugin(pool: &Pool) -> &str {
@@ -157,6 +157,7 @@ fn plugin(pool: &Pool) -> &str {
         "local-dir" | "shared-dir" => "dir",
         "smb" => "cifs",
         "lvm-thin" => "lvmthin",
+        "zfs" => "zfspool",
         "replicated" => "drbd",
         same => same,
     }

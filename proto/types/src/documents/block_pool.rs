@@ -101,6 +101,14 @@ pub(super) fn is_storage_name(text: &str) -> bool {
     is_word(text, 48, b"_.-")
 }
 
+/// A ZFS dataset below a zpool's top. It leaves room for the names of zvols and their snapshots.
+pub(super) fn is_dataset(text: &str) -> bool {
+    text.len() <= 100
+        && text.contains('/')
+        && text.starts_with(|first: char| first.is_ascii_alphabetic())
+        && text.split('/').all(|part| is_word(part, 100, b"_.-:"))
+}
+
 /// The name of an iSCSI target, or of a Ceph or CHAP user.
 pub(super) fn is_identifier(text: &str) -> bool {
     is_word(text, 223, b"_.-:@")
@@ -217,6 +225,22 @@ mod tests {
             let error = pool(&keys).unwrap_err();
             assert!(error.contains(expected), "{keys}: {error}");
         }
+    }
+
+    #[test]
+    fn a_zfs_pool_has_a_dataset_of_its_own() {
+        let zfs = |dataset: &str| format!("kind = 'zfs'\ndataset = '{dataset}'\n");
+        for dataset in ["tank", "tank/", "-r/a", "1/a", "a//b", "a/..", "a/b@c", "a/b c", "a/b%c"] {
+            assert!(pool(&zfs(dataset)).unwrap_err().contains("`dataset` is refused"), "{dataset}");
+        }
+        assert!(pool("kind = 'zfs'").unwrap_err().contains("needs `dataset`"));
+        let beside = |other: &str| {
+            pool(&format!("{}[pools.b]\npath = '/srv/b'\n{}", zfs("tank/a/b"), zfs(other)))
+        };
+        for other in ["tank/a", "tank/a/b", "tank/a/b/c"] {
+            assert!(beside(other).unwrap_err().contains("uses the same storage"), "{other}");
+        }
+        beside("tank/a/bc").unwrap();
     }
 
     #[test]

@@ -55,6 +55,8 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "storage.pools.target", word: None, since: Level(1) },
     Feature { key: "storage.pools.lun", word: None, since: Level(1) },
     Feature { key: "storage.pools.thin_pool", word: None, since: Level(1) },
+    Feature { key: "storage.pools.kind", word: Some("zfs"), since: Level::TWO },
+    Feature { key: "storage.pools.dataset", word: None, since: Level::TWO },
     Feature { key: "vm.description", word: None, since: Level(1) },
     Feature { key: "vm.tags", word: None, since: Level(1) },
     Feature { key: "vm.vmid", word: None, since: Level(1) },
@@ -257,6 +259,13 @@ mod tests {
             assert_eq!(found(0, text), ["pools.nas.kind = \"nfs\"", "pools.nas.server"], "{text}");
             assert!(found(1, text).is_empty(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_zfs_pool_is_refused_while_a_node_can_roll_back() {
+        let text = "[pools.a]\nkind = 'zfs'\ndataset = 'tank/a'\n";
+        assert_eq!(found(1, text), ["pools.a.kind = \"zfs\"", "pools.a.dataset"]);
+        assert!(found(2, text).is_empty());
     }
 
     #[test]

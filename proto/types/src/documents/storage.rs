@@ -6,7 +6,7 @@ use std::path::{Component, Path};
 use serde::{Deserialize, Serialize};
 
 use super::block_pool::{
-    are_nodes, is_device, is_endpoint, is_identifier, is_storage_name, parse_network,
+    are_nodes, is_dataset, is_device, is_endpoint, is_identifier, is_storage_name, parse_network,
 };
 use super::nfs::{NfsShare, NfsVersion, is_export, is_server, is_share, is_subdir};
 use super::parse::{Document, Faults};
@@ -34,12 +34,13 @@ table! {
         /// `smb` and `cephfs`: the same for an SMB share or a Ceph file system; HA VMs can only read them.
         /// `replicated`: each disk has two synchronous copies on the nodes' own disks. `rbd`: a pool
         /// of an existing Ceph cluster. `lvm`: a volume group on a LUN that all nodes reach.
-        /// `lvm-thin`: an LVM thin pool on each node. All but `local-dir` and `lvm-thin` are shared. HA
+        /// `lvm-thin`: an LVM thin pool on each node. `zfs`: a ZFS dataset on each node.
+        /// All but `local-dir`, `lvm-thin` and `zfs` are shared. HA
         /// and automatic migration require all of a VM's files to be in shared pools. Other VMs can
         /// only be migrated manually, together with their disks.
         kind: PoolKind, required;
-        /// Directory of the pool. The path is the same on every node. For `replicated`, `rbd`, `lvm`
-        /// and `lvm-thin` it is on each node's own disk, and holds imported images and saved memory.
+        /// Directory of the pool. The path is the same on every node. For `replicated`, `rbd`, `lvm`,
+        /// `lvm-thin` and `zfs` it is on each node's own disk, and holds imported images and saved memory.
         /// A `replicated` pool without `vg` also keeps its disks there.
         path: String, required, where "an absolute path without `..`" => |path| is_folder(path);
         /// The most space that the pool may promise to disks, in percent of its capacity. A new or
@@ -129,6 +130,7 @@ table! {
         user: Option<String>, otherwise "admin for Ceph, none for `lvm`",
             where "letters, digits and `_.-:@`, starting with a letter or digit" => |user| user.as_deref().is_none_or(is_identifier);
         /// The cluster secret that holds the Ceph key or the password of `user`. Required for kind `smb`.
+        /// For `zfs`, the passphrase that encrypts the dataset; it cannot be added later.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         secret: Option<Name>, otherwise "no authentication";
         /// The LUN of an `lvm` pool, if you connect it yourself. The path must lead to the same LUN
@@ -152,6 +154,11 @@ table! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         thin_pool: Option<String>, otherwise "none",
             where "at most 48 letters, digits, `_`, `.` and `-`, not starting with `.` or `-`" => |pool| pool.as_deref().is_none_or(is_storage_name);
+        /// The ZFS dataset that holds the disks, such as `tank/holdfast`. Each node needs its parent,
+        /// and creates the dataset itself. Required for kind `zfs`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        dataset: Option<String>, otherwise "none",
+            where "ZPOOL/NAME, in at most 100 letters, digits and `_.-:/`, starting with a letter" => |dataset| dataset.as_deref().is_none_or(is_dataset);
     }
 }
 
@@ -191,6 +198,7 @@ impl PoolSpec {
             ("target", self.target.is_some()),
             ("lun", self.lun.is_some()),
             ("thin_pool", self.thin_pool.is_some()),
+            ("dataset", self.dataset.is_some()),
         ];
         keys.into_iter().filter_map(|(key, present)| present.then_some(key)).collect()
     }
@@ -234,6 +242,11 @@ impl PoolSpec {
             }
             (PoolKind::Lvm, _) | (_, PoolKind::Lvm) => same_vg,
             (PoolKind::LvmThin, PoolKind::LvmThin) => same_vg && self.thin_pool == other.thin_pool,
+            (PoolKind::Zfs, PoolKind::Zfs) => {
+                let [own, other] =
+                    [self, other].map(|it| Path::new(it.dataset.as_deref().unwrap_or_default()));
+                own.starts_with(other) || other.starts_with(own)
+            }
             (PoolKind::Rbd, PoolKind::Rbd) => {
                 let known =
                     |monitor: &String| other.monitors.iter().flatten().any(|it| it == monitor);
@@ -266,6 +279,8 @@ pub enum PoolKind {
     Lvm,
     /// An LVM thin pool on each node.
     LvmThin,
+    /// Zvols in a ZFS dataset on each node.
+    Zfs,
 }
 
 /// What a kind of pool can do. Ask this instead of comparing kinds: a new kind then has to state
@@ -284,7 +299,7 @@ pub struct PoolCapabilities {
 
 impl PoolKind {
     /// Every kind.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::LocalDir,
         Self::SharedDir,
         Self::Nfs,
@@ -294,6 +309,7 @@ impl PoolKind {
         Self::Rbd,
         Self::Lvm,
         Self::LvmThin,
+        Self::Zfs,
     ];
 
     /// What pools of this kind can do.
@@ -304,7 +320,7 @@ impl PoolKind {
             Self::SharedDir => (true, false, false),
             Self::Nfs | Self::Smb | Self::Cephfs => (true, true, false),
             Self::Replicated | Self::Rbd | Self::Lvm => (true, false, true),
-            Self::LvmThin => (false, false, true),
+            Self::LvmThin | Self::Zfs => (false, false, true),
         };
         PoolCapabilities { shared, managed_mount, block }
     }
@@ -318,6 +334,7 @@ impl PoolKind {
             Self::Rbd => &["monitors", "ceph_pool"],
             Self::Lvm => &["vg"],
             Self::LvmThin => &["vg", "thin_pool"],
+            Self::Zfs => &["dataset"],
         }
     }
 
@@ -325,6 +342,7 @@ impl PoolKind {
     fn takes(self, key: &str) -> bool {
         let optional: &[&str] = match self {
             Self::LocalDir | Self::SharedDir | Self::LvmThin => &[],
+            Self::Zfs => &["secret"],
             Self::Nfs => &["nfs_version"],
             Self::Smb => &["subdir", "domain"],
             Self::Cephfs => &["subdir", "fs_name", "user", "secret"],
@@ -377,6 +395,7 @@ impl PoolKind {
             Self::Rbd => "rbd",
             Self::Lvm => "lvm",
             Self::LvmThin => "lvm-thin",
+            Self::Zfs => "zfs",
         }
     }
 }
@@ -392,6 +411,7 @@ impl Described for PoolKind {
         "rbd",
         "lvm",
         "lvm-thin",
+        "zfs",
     ]);
 }
 

@@ -104,7 +104,7 @@ fn example(kind: DocumentKind) -> &'static str {
 }
 
 /// No pool has every key, so these add to the example of a storage document.
-const BLOCK_POOLS: [&str; 7] = [
+const BLOCK_POOLS: [&str; 8] = [
     "kind = 'replicated'\nvg = 'data'\nnodes = ['n1', 'n2']\nencrypt = false\n\
      network = '10.0.1.0/24'\nresync_rate = '1GiB'\nreplace_after = '1h'\nverify_every = '7d'\n\
      thin = true\novercommit_limit = 200\ngrant_tags = ['a']\n",
@@ -114,6 +114,7 @@ const BLOCK_POOLS: [&str; 7] = [
     "kind = 'lvm'\nvg = 'san'\ndevice = '/dev/sdb'\n",
     "kind = 'lvm'\nvg = 'san'\nportal = 'san'\ntarget = 'iqn.2026-01.example:a'\nlun = 1\n",
     "kind = 'lvm-thin'\nvg = 'local'\nthin_pool = 'data'\n",
+    "kind = 'zfs'\ndataset = 'tank/vms'\n",
 ];
 
 /// The hardware keys, several of which conflict with the example of a VM.
@@ -147,7 +148,7 @@ fn pc_example(kind: DocumentKind, path: &[&str], key: &str) -> Option<Toml> {
 }
 
 /// The keys without which the example of a pool is incomplete.
-const NEEDED_BY_KIND: [&str; 10] = [
+const NEEDED_BY_KIND: [&str; 11] = [
     "server",
     "export",
     "share",
@@ -158,6 +159,7 @@ const NEEDED_BY_KIND: [&str; 10] = [
     "target",
     "lun",
     "thin_pool",
+    "dataset",
 ];
 
 /// The example of a type, or the first example of a block pool that `wanted` accepts.

@@ -117,11 +117,14 @@ impl Device {
 
     fn usage(&self) -> String {
         let child = self.children.first().map(|it| it.kind.as_deref().unwrap_or("another device"));
+        // ZFS partitions a whole disk, and uses the first partition.
+        let first = self.children.first().and_then(|it| it.fstype.as_deref());
         let usage = match (self.fstype.as_deref(), child) {
             (Some("mpath_member"), _) | (_, Some("mpath")) => "multipath",
             (Some("LVM2_member"), _) | (None, Some("lvm")) => "LVM",
             (Some("linux_raid_member"), _) => "RAID",
             (Some("zfs_member"), _) => "ZFS",
+            (None, Some("part")) if first == Some("zfs_member") => "ZFS",
             (Some("crypto_LUKS"), _) => "LUKS",
             (None, Some("part")) => "partitions",
             (Some(other), _) | (None, Some(other)) => other,
@@ -173,6 +176,7 @@ mod tests {
             let root = new("vg-root", json!({"type": "lvm", "mountpoints": ["/srv", "/"]}));
             let part = new("sda1", json!({"type": "part", "children": [root]}));
             let map = new("mpatha", json!({"type": "mpath"}));
+            let vdev = new("sdh1", json!({"type": "part", "fstype": "zfs_member"}));
             let devices = [
                 new("loop0", json!({"type": "loop"})),
                 new("sda", json!({"serial": "A", "pttype": "gpt", "children": [part]})),
@@ -182,6 +186,7 @@ mod tests {
                 new("sde", json!({"serial": "E", "children": [map]})),
                 new("sdf", json!({"serial": "F", "pttype": "dos", "ro": true})),
                 new("sdg", json!({"serial": "card reader", "size": 0})),
+                new("sdh", json!({"serial": "H", "pttype": "gpt", "children": [vdev]})),
                 new("sr0", json!({"type": "rom"})),
                 new("vda", json!({})),
                 new("drbd7", json!({})),
@@ -197,6 +202,7 @@ mod tests {
                 "sdd|0x6001||it may be a shared LUN (iscsi)",
                 "sde|E|multipath|",
                 "sdf|F|partition table|it is read-only",
+                "sdh|H|ZFS|",
                 "vda|||it has no serial number or WWN of its own",
             ];
             assert_eq!(found.iter().map(row).collect::<Vec<_>>(), expected);

@@ -18,6 +18,7 @@ pub(super) fn table(pool: &v1::Pool) -> Table {
         ("fs_name", &pool.fs_name),
         ("vg", &pool.vg),
         ("thin_pool", &pool.thin_pool),
+        ("dataset", &pool.dataset),
         ("network", &pool.network),
         ("resync_rate", &pool.resync_rate),
         ("replace_after", &pool.replace_after),
@@ -90,6 +91,7 @@ pub fn message(name: &Name, spec: &PoolSpec) -> v1::Pool {
         overcommit_limit: spec.overcommit_limit,
         grant_tags: spec.grant_tags.clone(),
         thin_pool: text(spec.thin_pool.as_ref()),
+        dataset: text(spec.dataset.as_ref()),
         ..v1::Pool::default()
     }
 }
@@ -107,7 +109,8 @@ mod tests {
                     resync_rate = '2MiB'\nreplace_after = '1h'\nverify_every = '0s'\n\
                     thin = true\novercommit_limit = 150\ngrant_tags = ['o']\n\
                     monitors = ['g']\nceph_pool = 'h'\nuser = 'i'\nsecret = 'j'\n\
-                    device = '/dev/k'\nportal = 'l'\ntarget = 'm'\nlun = 0\nthin_pool = 'n'\n";
+                    device = '/dev/k'\nportal = 'l'\ntarget = 'm'\nlun = 0\nthin_pool = 'n'\n\
+                    dataset = 'p/q'\n";
         let spec: PoolSpec = toml::from_str(text).unwrap();
         let pool = message(&"p".parse().unwrap(), &spec);
         let pool = v1::Pool { secret_value: b"hidden".to_vec(), ..pool };

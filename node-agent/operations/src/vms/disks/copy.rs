@@ -117,7 +117,9 @@ fn spare_bytes(pools: &Pools, image: &str) -> Result<Option<u64>, StorageError> 
     let (pool, _) = parse_image(image)?;
     let kept = match pools.block(&pool) {
         None => space::reserve_bytes,
-        Some(it) if it.spec.is_thin() || it.spec.kind == PoolKind::LvmThin => {
+        Some(it)
+            if it.spec.is_thin() || matches!(it.spec.kind, PoolKind::LvmThin | PoolKind::Zfs) =>
+        {
             space::watermark_bytes
         }
         Some(_) => return Ok(None),

@@ -131,6 +131,12 @@ export const KINDS: Record<string, Kind | undefined> = {
     shared: false,
     settings: [required("vg", "Volume group", "local"), required("thin_pool", "Thin pool", "data")],
   },
+  zfs: {
+    label: "ZFS",
+    hint: "A new dataset in a zpool of each node. Its VMs cannot be highly available.",
+    shared: false,
+    settings: [required("dataset", "Dataset", "tank/holdfast")],
+  },
 };
 
 const ISCSI: Setting[] = [
@@ -141,6 +147,13 @@ const ISCSI: Setting[] = [
 ];
 const LIMIT: Setting = { ...advanced("overcommit_limit", "Overcommit limit, % of capacity", "None"), pattern: "\\d+" };
 const DEVICE = [required("device", "Device", "/dev/disk/by-id/…")];
+const SECRETS: Record<string, { label: string; flag: string } | undefined> = {
+  rbd: { label: "Ceph key", flag: "--key-file" },
+  cephfs: { label: "Ceph key", flag: "--key-file" },
+  zfs: { label: "Encryption passphrase", flag: "--key-file" },
+  smb: { label: "Password", flag: "--password-file" },
+  lvm: { label: "CHAP password", flag: "--password-file" },
+};
 
 interface Values {
   name: string;
@@ -162,10 +175,12 @@ const settingsOf = ({ kind, iscsi }: Values) => [
   LIMIT,
 ];
 const isDirectory = ({ kind }: Values) => kind.endsWith("-dir");
-const isCeph = ({ kind }: Values) => kind === "rbd" || kind === "cephfs";
-const takesSecret = (values: Values) =>
-  isCeph(values) || values.kind === "smb" || (values.kind === "lvm" && values.iscsi);
-const takesDisks = ({ kind }: Values) => kind === "replicated" || kind === "lvm-thin";
+const secretOf = ({ kind, iscsi }: Values) => (kind === "lvm" && !iscsi ? undefined : SECRETS[kind]);
+const secretOptions = (values: Values) => {
+  const secret = secretOf(values);
+  return !!secret && !!values.secret && [secret.flag, "-"];
+};
+const takesDisks = ({ kind }: Values) => kind === "replicated" || kind === "lvm-thin" || kind === "zfs";
 const diskIds = (values: Values) =>
   takesDisks(values) ? values.disks.map((disk) => disk.slice(0, disk.lastIndexOf(" ("))) : [];
 
@@ -196,6 +211,7 @@ function PoolFields({ form }: { form: Form<Values> }) {
         />
       ));
   const replicated = values.kind === "replicated";
+  const secret = secretOf(values);
   return (
     <>
       <NameField taken={taken} {...form.bind("name")} />
@@ -223,9 +239,9 @@ function PoolFields({ form }: { form: Form<Values> }) {
       ) : (
         <div class="grid pairs">
           {fields(false)}
-          {takesSecret(values) && (
+          {secret && (
             <TextField
-              label={isCeph(values) ? "Ceph key" : values.kind === "smb" ? "Password" : "CHAP password"}
+              label={secret.label}
               required={values.kind === "smb"}
               type="password"
               autocomplete="new-password"
@@ -237,7 +253,7 @@ function PoolFields({ form }: { form: Form<Values> }) {
       {(disks.length > 0 || hasDisks) && (
         <PickField
           label="Empty disks"
-          hint="Choose one for each node to create the volume group on it, or none."
+          hint="Choose one for each node to create the volume group or zpool on it, or none."
           options={disks}
           {...form.bind("disks")}
         />
@@ -294,7 +310,7 @@ export const createPool = ({ preset, stay }: { preset?: Partial<Values>; stay?: 
         isDirectory(values) && values.create && "--create",
         values.kind === "replicated" && [option("--nodes", values.nodes.join(",")), !values.encrypt && "--no-encrypt"],
         values.kind === "replicated" && !values.thin && "--no-thin",
-        takesSecret(values) && !!values.secret && [isCeph(values) ? "--key-file" : "--password-file", "-"],
+        secretOptions(values),
       ),
     run: (values) => {
       const typed = (key: string, text: string) =>
@@ -305,7 +321,7 @@ export const createPool = ({ preset, stay }: { preset?: Partial<Values>; stay?: 
         ...Object.fromEntries(given(values).map(([key, text]) => [key, typed(key, text)])),
         ...(values.kind === "replicated" && { nodes: values.nodes, encrypt: values.encrypt ? undefined : false }),
         ...(values.kind === "replicated" && !values.thin && { thin: false }),
-        ...(takesSecret(values) && { secret_value: toBase64(values.secret) }),
+        ...(secretOf(values) && { secret_value: toBase64(values.secret) }),
       };
       const disks = diskIds(values);
       if (disks.length > 0) return api.post("/node-disks/create-pool", { pool, disks });

@@ -89,7 +89,7 @@ function locationOf(pool: Pool) {
   if (pool.share) return `//${pool.server}/${pool.share}${pool.subdir}`;
   if (pool.kind === "cephfs") return `${pool.fs_name || "CephFS"}${pool.subdir}`;
   if (pool.server) return `${pool.server}:${pool.export}`;
-  return pool.ceph_pool || [pool.vg, pool.thin_pool].filter(Boolean).join("/") || pool.path;
+  return pool.ceph_pool || pool.dataset || [pool.vg, pool.thin_pool].filter(Boolean).join("/") || pool.path;
 }
 
 function haOf({ kind }: { kind: string }) {

@@ -128,7 +128,7 @@ export function FromImage({ iso }: { iso: boolean }) {
   const hasVlans = !!existing?.some((it) => it.name === network && !isOverlay(it));
 
   const sourcePool = from === "Pool" ? form.values.reference.split("/")[0] : "";
-  const usualPool = pools.find(({ kind }) => !["local-dir", "lvm-thin"].includes(kind)) ?? pools[0];
+  const usualPool = pools.find(({ kind }) => !["local-dir", "lvm-thin", "zfs"].includes(kind)) ?? pools[0];
   const values = {
     ...form.values,
     pool: form.values.pool || (!iso && sourcePool) || (usualPool?.name ?? ""),
