@@ -64,13 +64,16 @@ pub struct Debian {
     pub server: Release,
     /// Nodes whose CPUID shows a hypervisor. The others appear to be physical machines.
     pub virtual_nodes: Vec<u32>,
+    /// Whether the nodes have ZFS. The first such lab compiles it.
+    #[serde(default)]
+    pub zfs: bool,
 }
 
 impl Debian {
     /// Physical nodes and a server of one release.
     #[must_use]
     pub fn new(release: Release) -> Self {
-        Self { nodes: release, server: release, virtual_nodes: Vec::new() }
+        Self { nodes: release, server: release, virtual_nodes: Vec::new(), zfs: false }
     }
 }
 
@@ -96,8 +99,9 @@ impl Lab {
         );
         let agent = assets::program("node-agent")?;
         let programs = agent.parent().context("node-agent has no directory")?;
-        let nodes = self.image("nodes", debian.nodes, self.state.agent.then_some(programs))?;
-        let server = self.image("server", debian.server, None)?;
+        let variant = format!("{}{}", debian.nodes, if debian.zfs { "-zfs" } else { "" });
+        let nodes = self.image("nodes", &variant, self.state.agent.then_some(programs))?;
+        let server = self.image("server", &debian.server.to_string(), None)?;
         for entry in std::fs::read_dir(&nodes)? {
             let entry = entry?;
             if entry.path().extension() == Some(OsStr::new("deb")) {
@@ -118,14 +122,9 @@ impl Lab {
         Ok(())
     }
 
-    fn image(
-        &self,
-        name: &str,
-        release: Release,
-        programs: Option<&Path>,
-    ) -> anyhow::Result<PathBuf> {
-        let (out, release) = (self.folder.join("images").join(name), release.to_string());
-        let mut arguments = vec![release.as_ref(), out.as_os_str()];
+    fn image(&self, name: &str, variant: &str, programs: Option<&Path>) -> anyhow::Result<PathBuf> {
+        let out = self.folder.join("images").join(name);
+        let mut arguments = vec![OsStr::new(variant), out.as_os_str()];
         arguments.extend(programs.map(Path::as_os_str));
         assets::run_script("deploy/debian/image", &arguments)?;
         Ok(out)

@@ -209,6 +209,7 @@ fn run(arguments: Arguments) -> anyhow::Result<std::process::ExitCode> {
                 nodes,
                 server: nfs_server.unwrap_or(nodes),
                 virtual_nodes,
+                zfs: false,
             });
             let lab = match backend {
                 Backend::Qemu => {

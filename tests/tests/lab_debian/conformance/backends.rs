@@ -26,6 +26,7 @@ pub(super) enum Driver {
     Rbd,
     Lvm,
     LvmThin,
+    Zfs,
 }
 
 impl Driver {
@@ -40,6 +41,7 @@ impl Driver {
             Self::Rbd => Pool::Block("ceph"),
             Self::Lvm => Pool::Block("san"),
             Self::LvmThin => Pool::Block("thin"),
+            Self::Zfs => Pool::Block("zvols"),
         }
     }
 
@@ -64,6 +66,7 @@ impl Driver {
                 volume_groups(site, name, &thin_pool)?;
                 format!("--kind lvm-thin --vg {name} --thin-pool data")
             }
+            Self::Zfs => super::zfs::provide(site)?,
             Self::Lvm => {
                 let file = lun_file(name);
                 site.sh(SERVER, &format!("test -e {file} || {{ {}; }}", used_disk(&file)))?;

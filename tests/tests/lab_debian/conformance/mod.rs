@@ -10,14 +10,16 @@ mod mounted;
 pub(crate) mod smoke;
 mod suite;
 mod whole_disk;
+mod zfs;
 
 use std::time::Duration;
 
 use anyhow::ensure;
-use tests::lab::LEASE_MS;
-use tests::lab::debian::Release;
+use tests::lab::debian::{Debian, Release};
 use tests::lab::exec::Output;
 use tests::lab::guest::Guest;
+use tests::lab::scenario::{CHOICE_VARIABLE, Scenario, play, requested};
+use tests::lab::{LEASE_MS, Machines, Options};
 
 use self::backends::Driver;
 use crate::site::{Pool, Site};
@@ -65,6 +67,27 @@ fn smb_on_samba() -> anyhow::Result<()> {
 fn cephfs_on_ceph() -> anyhow::Result<()> {
     let release = Release::oldest_usable();
     crate::run(release, LEASE, &[("conformance-cephfs", |site| suite::run(site, Driver::Cephfs))])
+}
+
+/// Apart from the other drivers, because its nodes need an image for which ZFS is compiled.
+#[test]
+fn zfs_pools() -> anyhow::Result<()> {
+    let scenarios: &[Scenario<Site>] = &[
+        ("conformance-zfs", |site| suite::run(site, Driver::Zfs)),
+        ("zfs-restores", zfs::restores),
+        ("zfs-whole-disk", zfs::whole_disk),
+    ];
+    let has_choice = std::env::var(CHOICE_VARIABLE).is_ok_and(|choice| !choice.is_empty());
+    if has_choice && requested(scenarios).is_empty() {
+        tests::skip::this_test(&format!("{CHOICE_VARIABLE} selects none of its scenarios"));
+        return Ok(());
+    }
+    let debian = Some(Debian { zfs: true, ..Debian::new(Release::oldest_usable()) });
+    let options = Options { lease_ms: LEASE, ..Options::crowded(3) };
+    let mut site = Site::boot_with(&Machines { debian, ..Machines::default() }, &options)?;
+    site.form_cluster()?;
+    play(&mut site, scenarios)?;
+    site.lab.down()
 }
 
 /// The module can be taken away only before a node has logged in to a target. The power cut comes before the

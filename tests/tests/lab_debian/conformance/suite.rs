@@ -18,7 +18,7 @@ const GROWTH_KIB: usize = 1028;
 
 pub(super) fn run(site: &mut Site, driver: Driver) -> anyhow::Result<()> {
     let step = |site: &Site, name: &str| site.say(&format!("{driver:?}: {name}"));
-    let is_shared = driver != Driver::LvmThin;
+    let is_shared = !matches!(driver, Driver::LvmThin | Driver::Zfs);
     step(site, "create the pool and import the kernel");
     let pool = driver.provide(site)?;
     let other = if driver == Driver::Nfs { Pool::Nfs3 } else { Pool::Nfs };
@@ -65,7 +65,7 @@ pub(super) fn run(site: &mut Site, driver: Driver) -> anyhow::Result<()> {
     step(site, "take a snapshot and a clone of the running VM");
     let name = format!("{}-copy", vm.name());
     // All shared block pools keep memory in the same way, and copying it to the other nodes is slow.
-    let with_memory = matches!(driver, Driver::Replicated | Driver::LvmThin);
+    let with_memory = matches!(driver, Driver::Replicated | Driver::LvmThin | Driver::Zfs);
     let mut create = vec!["vm", "snapshot", "create", vm.name(), "early"];
     create.extend(with_memory.then_some("--memory"));
     let (snapshot, cloned) = copy_and_stop(site, driver, &vm, &create, &name)?;
@@ -150,14 +150,14 @@ fn wait_second_disk(site: &Site, vm: &Vm, content: Option<&Vec<u8>>) -> anyhow::
 }
 
 /// udev probes every device again, as at boot. No node may then activate the guest's volumes. On the
-/// devices of LVM pools, an administrator's LVM commands do not find them either.
+/// devices of LVM and ZFS pools, an administrator's LVM commands do not find them either.
 pub(super) fn check_guest_lvm_is_left_alone(site: &Site, driver: Driver) -> anyhow::Result<()> {
     let probe = "rm -f /run/lvm/vgs_online/guest && systemctl reset-failed \
                  && udevadm trigger --settle --subsystem-match=block --action=add \
                  && systemctl list-units --all --plain --no-legend 'lvm-activate-guest*' && dmsetup ls";
     for node in site.lab.numbers() {
         let mut found = site.sh(node, probe)?;
-        if matches!(driver, Driver::Lvm | Driver::LvmThin) {
+        if matches!(driver, Driver::Lvm | Driver::LvmThin | Driver::Zfs) {
             found += &site.sh(node, "pvs")?;
         }
         ensure!(!found.contains("guest"), "node{node} uses the guest's volume group:\n{found}");
@@ -202,7 +202,11 @@ fn copy_and_stop(
 
 /// Runs a command that copies the disk. Returns how many records the copy may have, after the guest has written
 /// more than that.
-fn while_writing(site: &Site, vm: &Vm, command: &[&str]) -> anyhow::Result<RangeInclusive<u64>> {
+pub(super) fn while_writing(
+    site: &Site,
+    vm: &Vm,
+    command: &[&str],
+) -> anyhow::Result<RangeInclusive<u64>> {
     let before = site.status(vm)?.last_record;
     site.lab.ctl(1, command)?;
     // One record may be on the disk and not yet acknowledged.
@@ -222,7 +226,11 @@ fn resume(site: &Site, vm: &Vm, snapshot: &str) -> anyhow::Result<()> {
 }
 
 /// Starts a VM whose disk should have so many records of the boot `vm.boot_id`.
-fn start_from(site: &Site, vm: &mut Vm, expected: RangeInclusive<u64>) -> anyhow::Result<()> {
+pub(super) fn start_from(
+    site: &Site,
+    vm: &mut Vm,
+    expected: RangeInclusive<u64>,
+) -> anyhow::Result<()> {
     let old_boot = vm.boot()?;
     site.lab.ctl(1, &["vm", "start", vm.name()])?;
     // A clone has the IP address of its original, and another MAC address.
@@ -253,6 +261,9 @@ fn check_nothing_is_left(site: &Site, driver: Driver) -> anyhow::Result<()> {
             Ok(left.trim().is_empty())
         });
         waited.with_context(|| format!("node{node} still has {left}"))?;
+    }
+    if driver == Driver::Zfs {
+        super::zfs::check_datasets(site)?;
     }
     Ok(())
 }
