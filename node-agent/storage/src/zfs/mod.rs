@@ -259,6 +259,11 @@ impl BlockDriver for Zfs {
         self.datasets.delete(name)
     }
 
+    fn allocated_bytes(&self, name: &str) -> Result<Option<u64>> {
+        let _busy = self.hold();
+        self.datasets.data_bytes(name)
+    }
+
     fn snapshot_mode(&self) -> SnapshotMode {
         SnapshotMode::Native
     }

@@ -52,6 +52,15 @@ impl Datasets {
         found.ok_or_else(|| self.missing(&format!("{name}@{tag}")))
     }
 
+    /// The volume's data before compression, including what it shares with snapshots and clones.
+    pub(super) fn data_bytes(&self, name: &str) -> Result<Option<u64>> {
+        let report = self.zvols()?;
+        let Some(zvol) = report.volume(name) else { return Ok(None) };
+        let path = self.path_of(&zvol.leaf);
+        let listed = self.zfs(&["list", "-H", "-p", "-o", "logicalreferenced", &path])?;
+        Ok(listed.trim().parse::<u64>().ok().map(|bytes| bytes.min(zvol.size_bytes)))
+    }
+
     fn require_vacant(&self, name: &str) -> Result<()> {
         match self.zvols()?.volume(name) {
             Some(_) => Err(StorageError::Exists(self.reference(name))),

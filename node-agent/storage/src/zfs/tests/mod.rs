@@ -81,6 +81,15 @@ fn a_restore_keeps_newer_snapshots_and_frees_what_it_replaces() {
 }
 
 #[test]
+fn a_copy_needs_room_for_the_data_and_never_more_than_the_size() {
+    let site = Site::new();
+    assert_eq!(site.pool.data_bytes("a").unwrap(), Some(SIZE));
+    site.pool.grow("a", 2 << 40).unwrap();
+    assert_eq!(site.pool.data_bytes("a").unwrap(), Some(1 << 20));
+    assert_eq!(site.pool.data_bytes("b").unwrap(), None);
+}
+
+#[test]
 fn clones_outlive_their_snapshot_and_their_source() {
     let site = Site::new();
     for (name, data) in [("b", 4), ("c", 5)] {

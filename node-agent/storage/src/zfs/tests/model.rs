@@ -69,6 +69,9 @@ impl State {
     }
 
     fn list(&self, args: &[&str]) -> String {
+        if args.contains(&"logicalreferenced") {
+            return "1048576\n".to_owned();
+        }
         if !args.contains(&"-t") {
             return format!("1000\t{}\tstandard\t-\t-\tp\n", self.free_bytes);
         }
