@@ -74,6 +74,7 @@ pub fn shortage(context: &Context, volume: &str) -> Option<String> {
     match context.spec.kind {
         PoolKind::Replicated => replicated_shortage(context, volume),
         PoolKind::LvmThin => lvm_thin_shortage(context),
+        PoolKind::Zfs => zfs_shortage(context),
         _ => None,
     }
 }
@@ -91,6 +92,18 @@ fn lvm_thin_shortage(context: &Context) -> Option<String> {
     is_short(path, Lack::ThinMetadata, metadata.free_bytes, metadata.capacity_bytes / 50).then(|| {
         format!(
             "the thin metadata of pool `{pool}` is full: run `lvextend --poolmetadatasize +SIZE {vg}/{lv}`"
+        )
+    })
+}
+
+/// A zvol reports an exceeded quota as an I/O error, which would reach the guest.
+fn zfs_shortage(context: &Context) -> Option<String> {
+    let (pool, dataset) = (&context.name, context.spec.dataset.as_ref()?);
+    let usage = crate::zfs::recent_usage(context)?;
+    let mark_bytes = watermark_bytes(usage.capacity_bytes);
+    is_short(&context.spec.path, Lack::ThinData, usage.free_bytes, mark_bytes).then(|| {
+        format!(
+            "pool `{pool}` is full: delete disks or snapshots, raise the quota of ZFS dataset `{dataset}`, or enlarge its zpool"
         )
     })
 }

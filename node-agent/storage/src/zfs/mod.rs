@@ -3,6 +3,7 @@
 //! `root.rs` sets that dataset up, `zvols.rs` changes what is in it, and `report.rs` reads it. A VM gets a
 //! device-mapper device with exactly its disk's size, as in an LVM pool. Works with OpenZFS 2.1 and later.
 
+mod recent;
 mod report;
 mod root;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use nix::sys::stat::{major, minor};
 use proto_internal::Reason;
 use proto_types::Name;
 
+pub(crate) use self::recent::recent_usage;
 use self::zvols::GUARD_BYTES;
 use crate::block::{BlockDriver, Context, Hint, Program, SnapshotMode, Staged, User, Volume};
 use crate::lvm::busy::Busy;

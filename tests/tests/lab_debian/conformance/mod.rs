@@ -76,6 +76,7 @@ fn zfs_pools() -> anyhow::Result<()> {
         ("conformance-zfs", |site| suite::run(site, Driver::Zfs)),
         ("zfs-restores", zfs::restores),
         ("zfs-whole-disk", zfs::whole_disk),
+        ("zfs-quota", zfs::quota),
     ];
     let has_choice = std::env::var(CHOICE_VARIABLE).is_ok_and(|choice| !choice.is_empty());
     if has_choice && requested(scenarios).is_empty() {

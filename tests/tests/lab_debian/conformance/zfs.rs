@@ -69,6 +69,27 @@ pub(super) fn restores(site: &mut Site) -> anyhow::Result<()> {
     check_datasets(site)
 }
 
+/// A guest is paused before its writes reach the dataset's quota, and resumes when there is room.
+pub(super) fn quota(site: &mut Site) -> anyhow::Result<()> {
+    let pool = Driver::Zfs.provide(site)?;
+    let vm = site.start(pool, plain("squeezed"), 1)?;
+    site.wait_writes(&vm, 2)?;
+    // 8 MiB stay free, and the watermark is an eighth of so small a pool.
+    let squeeze = format!(
+        "zfs create -o refreservation=120M {DATASET}/filler \
+         && zfs set quota=$(($(zfs list -H -p -o used {DATASET}) + (8 << 20))) {DATASET}"
+    );
+    let relieve = format!("zfs set quota=none {DATASET} && zfs destroy {DATASET}/filler");
+    for (line, is_paused) in [(squeeze, true), (relieve, false)] {
+        site.sh(1, &line)?;
+        wait_until(LIMIT, &format!("the VM is paused: {is_paused}"), || {
+            Ok(site.lab.ctl(1, &["vm", "list"])?.contains("(paused)") == is_paused)
+        })?;
+    }
+    site.wait_writes(&vm, 2)?;
+    site.discard(&vm)
+}
+
 /// `--disk` on a SCSI disk that node 1's kernel emulates. The second time, it recognizes its zpool.
 pub(super) fn whole_disk(site: &mut Site) -> anyhow::Result<()> {
     site.sh(1, "modprobe scsi_debug dev_size_mb=128 && udevadm settle")?;
