@@ -57,7 +57,9 @@ struct Installed;
 
 impl Runner for Installed {
     fn run(&self, args: &[&str], input: &[u8]) -> Result<String> {
-        Program::new("zfs", PACKAGE).args(args).input(input).run()
+        let program = Program::new("zfs", PACKAGE).args(args).input(input);
+        // A clone that appeared after a failed restore would replace a disk that is in use again.
+        if args.first() == Some(&"clone") { program.wait_after_kill().run() } else { program.run() }
     }
 }
 
