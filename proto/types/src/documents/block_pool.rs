@@ -228,6 +228,15 @@ mod tests {
     }
 
     #[test]
+    fn the_list_of_kinds_has_those_of_the_schema() {
+        use crate::documents::PoolKind;
+        use crate::schema::{Described, Shape};
+
+        let words: Vec<&str> = PoolKind::EVERY.iter().copied().map(PoolKind::word).collect();
+        assert!(matches!(PoolKind::SHAPE, Shape::Words(known) if words == known), "{words:?}");
+    }
+
+    #[test]
     fn a_zfs_pool_has_a_dataset_of_its_own() {
         let zfs = |dataset: &str| format!("kind = 'zfs'\ndataset = '{dataset}'\n");
         for dataset in ["tank", "tank/", "-r/a", "1/a", "a//b", "a/..", "a/b@c", "a/b c", "a/b%c"] {

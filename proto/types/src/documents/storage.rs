@@ -210,7 +210,7 @@ impl PoolSpec {
             faults.within("kind", |faults| faults.add(reason));
         }
         for key in present.iter().filter(|key| !self.kind.takes(key)) {
-            let kinds = PoolKind::ALL.into_iter().filter(|kind| kind.takes(key));
+            let kinds = PoolKind::EVERY.iter().copied().filter(|kind| kind.takes(key));
             let kinds: Vec<&str> = kinds.map(PoolKind::word).collect();
             let reason = format!("`{key}` is only for pools of kind `{}`", kinds.join("` or `"));
             faults.within(key, |faults| faults.add(reason));
@@ -298,8 +298,20 @@ pub struct PoolCapabilities {
 }
 
 impl PoolKind {
-    /// Every kind.
-    pub const ALL: [Self; 10] = [
+    /// The kinds of feature level 1: all but `smb`, `cephfs` and `zfs`. Its length is part of its
+    /// type, so it cannot grow; use [`Self::EVERY`].
+    pub const ALL: [Self; 7] = [
+        Self::LocalDir,
+        Self::SharedDir,
+        Self::Nfs,
+        Self::Replicated,
+        Self::Rbd,
+        Self::Lvm,
+        Self::LvmThin,
+    ];
+
+    /// Every kind. Later releases may add more.
+    pub const EVERY: &'static [Self] = &[
         Self::LocalDir,
         Self::SharedDir,
         Self::Nfs,

@@ -75,7 +75,7 @@ async fn candidate_pools(session: &Session, args: &Args) -> Result<Vec<String>, 
 }
 
 fn is_shared(kind: &str) -> bool {
-    PoolKind::ALL.iter().any(|known| known.word() == kind && known.is_shared())
+    PoolKind::EVERY.iter().any(|known| known.word() == kind && known.is_shared())
 }
 
 impl Cluster<'_> {

@@ -81,9 +81,10 @@ fn parse_name(text: &str) -> Result<Name, Failure> {
 }
 
 fn parse_kind(word: &str) -> Result<PoolKind, Failure> {
-    PoolKind::ALL.into_iter().find(|kind| kind.word() == word).ok_or_else(|| {
+    PoolKind::EVERY.iter().copied().find(|kind| kind.word() == word).ok_or_else(|| {
+        let words: Vec<&str> = PoolKind::EVERY.iter().copied().map(PoolKind::word).collect();
         Failure::new(Reason::InvalidArgument, format!("`{word}` is not a kind of pool"))
-            .with_remedy(format!("use one of {}", PoolKind::ALL.map(PoolKind::word).join(", ")))
+            .with_remedy(format!("use one of {}", words.join(", ")))
     })
 }
 
