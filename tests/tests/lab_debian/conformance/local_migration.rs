@@ -14,8 +14,10 @@ use crate::site::{LIMIT, Site, Spec, Vm, plain};
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Kind {
     driver: Driver,
-    /// Far more than the pool has. Only a driver that reports a volume's data can take terabytes.
+    /// More than the pool has. Only a driver that reports where a volume has data can take terabytes.
     disk_mib: u64,
+    /// Waits until the pool's accounting includes all completed writes.
+    settle: &'static str,
     /// Prints the names of the pool's volumes.
     list: &'static str,
     /// Leaves room for a new volume, but not for [`DATA_MIB`] and the pool's reserve.
@@ -26,10 +28,20 @@ pub(super) struct Kind {
 pub(super) const LVM_THIN: Kind = Kind {
     driver: Driver::LvmThin,
     disk_mib: 2 << 20,
+    settle: "true",
     list: "lvs --noheadings -o lv_tags thin",
     fill: "lvcreate -V 128M -n filler --thinpool data thin \
            && dd if=/dev/zero of=/dev/thin/filler bs=1M count=64 oflag=direct",
     unfill: "lvremove --yes thin/filler",
+};
+
+pub(super) const ZFS: Kind = Kind {
+    driver: Driver::Zfs,
+    disk_mib: 512,
+    settle: "zpool sync tank",
+    list: "zfs list -H -r -t volume -o holdfast:image tank/vms",
+    fill: "zfs set quota=26M tank/vms",
+    unfill: "zfs set quota=none tank/vms",
 };
 
 const DATA_MIB: u64 = 24;
@@ -59,6 +71,7 @@ pub(super) fn run(site: &mut Site, kind: Kind) -> anyhow::Result<()> {
     let command = format!("vm migrate {} node2", vm.name());
 
     site.say("the estimate counts only the data");
+    site.sh(1, kind.settle)?;
     let estimate: MigrationCheck =
         serde_json::from_str(&site.ctl(1, &format!("-o json {command} --dry-run"))?)?;
     ensure!((DATA_MIB..2 * DATA_MIB).contains(&(estimate.disk_bytes >> 20)), "{estimate:?}");

@@ -26,6 +26,8 @@ use crate::site::{Pool, Site};
 
 /// Emulated nodes that run storage programs beside a guest stall for longer than the default lease allows.
 const LEASE: u64 = 3 * LEASE_MS;
+/// Outlasts the restart of an agent.
+const LONG_LEASE: u64 = 4 * LEASE_MS;
 
 /// Ceph comes last, because its daemons keep a core busy.
 #[test]
@@ -44,12 +46,11 @@ fn every_driver() -> anyhow::Result<()> {
     )
 }
 
-/// The lease outlasts the restart of an agent.
 #[test]
 fn local_volumes_migrate() -> anyhow::Result<()> {
     crate::run(
         Release::oldest_usable(),
-        4 * LEASE_MS,
+        LONG_LEASE,
         &[("local-migration-lvm-thin", |site| {
             local_migration::run(site, local_migration::LVM_THIN)
         })],
@@ -74,6 +75,7 @@ fn cephfs_on_ceph() -> anyhow::Result<()> {
 fn zfs_pools() -> anyhow::Result<()> {
     let scenarios: &[Scenario<Site>] = &[
         ("conformance-zfs", |site| suite::run(site, Driver::Zfs)),
+        ("local-migration-zfs", |site| local_migration::run(site, local_migration::ZFS)),
         ("zfs-restores", zfs::restores),
         ("zfs-whole-disk", zfs::whole_disk),
         ("zfs-quota", zfs::quota),
@@ -84,7 +86,7 @@ fn zfs_pools() -> anyhow::Result<()> {
         return Ok(());
     }
     let debian = Some(Debian { zfs: true, ..Debian::new(Release::oldest_usable()) });
-    let options = Options { lease_ms: LEASE, ..Options::crowded(3) };
+    let options = Options { lease_ms: LONG_LEASE, ..Options::crowded(3) };
     let mut site = Site::boot_with(&Machines { debian, ..Machines::default() }, &options)?;
     site.form_cluster()?;
     play(&mut site, scenarios)?;
