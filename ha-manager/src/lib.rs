@@ -31,6 +31,7 @@ pub mod detector;
 mod devices;
 pub mod drain;
 pub mod edit;
+pub mod forecast;
 pub mod handover;
 mod host_cpus;
 pub mod isolation;

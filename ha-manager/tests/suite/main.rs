@@ -6,6 +6,7 @@ mod common;
 mod cpu_features;
 mod cpu_vendors;
 mod eligible_nodes;
+mod forecast;
 mod lease_simulation;
 mod plan_properties;
 mod plan_transcripts;
