@@ -67,6 +67,8 @@ pub struct Config {
     pub allow_ha_without_watchdog: bool,
     /// Whether to list and monitor this machine's disks; absent: see [`Config::scans_disks`].
     pub scan_disks: Option<bool>,
+    /// Whether `cluster update` may run apt here; absent: see [`Config::manages_packages`].
+    pub manage_packages: Option<bool>,
     /// First of the user ids that VM processes get, one each.
     pub uid_base: u32,
     /// Memory that is kept for the host itself, MiB; the rest is for VMs. On a new node, the default follows the
@@ -323,6 +325,7 @@ impl Default for Config {
             watchdog: Watchdog::Auto,
             allow_ha_without_watchdog: false,
             scan_disks: None,
+            manage_packages: None,
             uid_base: 900_000,
             reserve_memory_mib: LEAST_RESERVE_MIB,
             sets_reserve: false,
@@ -553,6 +556,12 @@ impl Config {
         self.scan_disks.unwrap_or(self.run_dir.as_path() == Path::new(DEFAULT_RUN_DIR))
     }
 
+    /// Whether this agent runs apt for `cluster update`. The default is as for [`Self::scans_disks`].
+    #[must_use]
+    pub fn manages_packages(&self) -> bool {
+        self.manage_packages.unwrap_or(self.run_dir.as_path() == Path::new(DEFAULT_RUN_DIR))
+    }
+
     /// The local Unix socket.
     #[must_use]
     pub fn socket_path(&self) -> PathBuf {
@@ -657,6 +666,7 @@ mod tests {
             socket: Some("/run/holdfast/agent.sock".into()),
             vm_program: Some("/usr/bin/holdfast-vm".into()),
             scan_disks: Some(true),
+            manage_packages: Some(true),
             web_listen: Some(WebListen::At(([0, 0, 0, 0], 8006).into())),
             web: Web {
                 url: Some("https://node1.example.com:8006".into()),
@@ -678,6 +688,13 @@ mod tests {
         let scans = |text: &str| toml::from_str::<Config>(text).unwrap().scans_disks();
         assert!(scans("") && scans("run_dir = '/tmp/a'\nscan_disks = true"));
         assert!(!scans("run_dir = '/tmp/a'") && !scans("scan_disks = false"));
+    }
+
+    #[test]
+    fn an_agent_with_its_own_run_directory_leaves_the_packages_alone() {
+        let manages = |text: &str| toml::from_str::<Config>(text).unwrap().manages_packages();
+        assert!(manages("") && manages("run_dir = '/tmp/a'\nmanage_packages = true"));
+        assert!(!manages("run_dir = '/tmp/a'") && !manages("manage_packages = false"));
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub mod disks;
 pub mod hardware;
 pub mod ksm;
 pub mod kvm;
+pub mod packages;
 pub mod passthrough;
 pub mod reserve;
 pub mod systemd;
