@@ -122,6 +122,7 @@ fn main() -> codegen::Result<()> {
         "task",
         "storage",
         "imports",
+        "updates",
         "users",
         "volume",
         "web",

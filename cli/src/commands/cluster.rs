@@ -7,6 +7,7 @@ mod join;
 mod restore;
 mod shutdown;
 mod stopped;
+mod update;
 mod upgrade;
 mod verify;
 mod whoami;
@@ -151,6 +152,9 @@ pub(crate) enum Command {
     /// Manage node and client certificates
     #[command(subcommand)]
     Cert(certificates::Command),
+    /// Install the nodes' pending package updates, one node at a time
+    #[command(after_help = update::AFTER_HELP)]
+    Update(update::Args),
     /// Show and finish a rolling upgrade
     #[command(subcommand)]
     Upgrade(upgrade::Command),
@@ -239,6 +243,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         }
         Command::Ca(command) => ca::run(session, command).await,
         Command::Cert(command) => certificates::run(session, command).await,
+        Command::Update(args) => update::run(session, args).await,
         Command::Upgrade(command) => upgrade::run(session, command).await,
         Command::Remove { node } => {
             let request = v1::RemoveNodeRequest { node: node.clone() };

@@ -468,6 +468,8 @@ impl Agent {
             self.background(reconcile::replication_link::follow(node.clone()));
             self.background(reconcile::replication::follow(node.clone()));
         }
+        let updater = crate::maintenance::update::Updater::of(&node);
+        self.background(crate::maintenance::update::follow(updater));
         let member = crate::host_networks::Membership { id: node.id, store: node.store.clone() };
         self.background(crate::host_networks::arm_after_changes(member));
         self.background(leader_transfer::leave_while_drained(node.clone()));

@@ -33,6 +33,7 @@ mod sessions;
 mod storage;
 mod task;
 mod transfer;
+mod updates;
 mod upgrade;
 mod users;
 mod visible;

@@ -29,6 +29,7 @@ use proto::v1::pool_peer_server::PoolPeerServer;
 use proto::v1::sessions_server::SessionsServer;
 use proto::v1::storage_server::StorageServer;
 use proto::v1::tasks_server::TasksServer;
+use proto::v1::updates_server::UpdatesServer;
 use proto::v1::upgrades_server::UpgradesServer;
 use proto::v1::users_server::UsersServer;
 use proto::v1::vms_server::VmsServer;
@@ -84,6 +85,7 @@ fn client_routes(api: &Api, former: Option<Arc<dyn Former>>) -> Routes {
         .add_service(HaServer::new(api.clone()))
         .add_service(HaOperationsServer::new(api.clone()))
         .add_service(UpgradesServer::new(api.clone()))
+        .add_service(UpdatesServer::new(api.clone()))
         .add_service(SessionsServer::new(api.clone()))
         .add_service(UsersServer::new(api.clone()))
         .add_service(TasksServer::new(api.clone()))

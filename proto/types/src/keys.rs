@@ -99,6 +99,8 @@ pub const ADDRESSES: &str = "status/addresses";
 pub const QUOTAS: &str = "status/quotas";
 /// The problems of the cluster that notifications have reported.
 pub const NOTIFIED: &str = "status/notified";
+/// The running `cluster update`, or the last one. Needs feature level 2.
+pub const CLUSTER_UPDATE: &str = "status/update";
 /// All snapshots of VMs.
 pub const SNAPSHOTS: &str = "status/snapshots/";
 /// The changes that wait for the next start of each VM, by the VM's UUID.

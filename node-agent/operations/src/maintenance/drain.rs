@@ -91,7 +91,7 @@ pub async fn resume(store: &Store, id: NodeId, name: &str, user: &str) -> Result
     Ok(())
 }
 
-async fn set_maintenance(
+pub(super) async fn set_maintenance(
     store: &Store,
     id: NodeId,
     name: &str,

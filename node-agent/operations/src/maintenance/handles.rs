@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use ha_manager::Timing;
 use proto::NodeId;
-use proto::v1::{ClusterStatus, HaStatus};
+use proto::v1::{ClusterStatus, HaStatus, NodeCheck};
 use tokio::sync::watch;
 
 use super::{leader_transfer, termination};
 use crate::access::Caller;
+use crate::check::{self, LocalNode};
+use crate::config::Config;
 use crate::failure::Failure;
 use crate::ha::Leader;
 use crate::ha::status::{cluster_status, ha_status};
@@ -77,6 +79,36 @@ impl Machine {
             jobs: node.jobs.clone(),
             departure: node.absence.clone(),
         }
+    }
+}
+
+/// The handles for `cluster update`. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Updater {
+    pub(super) config: Arc<Config>,
+    pub(super) drain: Drain,
+    pub(super) machine: Machine,
+    pub(super) checker: Checker,
+}
+
+impl Updater {
+    pub fn of(node: &Arc<Node>) -> Self {
+        Self {
+            config: node.config.clone(),
+            drain: Drain::of(node),
+            machine: Machine::of(node),
+            checker: Checker(node.clone()),
+        }
+    }
+}
+
+/// Runs `node check` on this node, with the node's present state each time.
+#[derive(Debug, Clone)]
+pub(super) struct Checker(Arc<Node>);
+
+impl Checker {
+    pub(super) async fn run(&self) -> Result<Vec<NodeCheck>, Failure> {
+        check::run(&self.0.config, Some(&LocalNode::of(&self.0))).await
     }
 }
 

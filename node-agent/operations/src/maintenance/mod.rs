@@ -12,5 +12,6 @@ pub mod leader_transfer;
 pub mod rehearsal;
 mod released;
 pub mod termination;
+pub mod update;
 
 pub use handles::{Drain, Machine, Rehearsal, Reset};

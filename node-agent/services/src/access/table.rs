@@ -325,6 +325,16 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
         ],
     ),
     ("Web", &[("List", VIEWER, ""), ("Show", VIEWER, ""), ("GetCa", VIEWER, "")]),
+    (
+        "Updates",
+        &[
+            ("Check", ADMIN, ""),
+            ("Start", ADMIN, ""),
+            ("Status", VIEWER, ""),
+            ("Cancel", ADMIN, ""),
+            ("Inspect", NODE, ""),
+        ],
+    ),
     ("Upgrades", &[("Status", VIEWER, ""), ("Finish", ADMIN, ""), ("GetRelease", VIEWER, "")]),
     (
         "Peer",

@@ -87,7 +87,7 @@ fn each_role_may_do_what_it_may_and_no_more() {
                 Sessions.CreateLink Sessions.Current Sessions.FinishOidc Sessions.Login \
                 Sessions.Logout Sessions.Methods Sessions.Renew Storage.ListImages \
                 Storage.ListNetworks Storage.ListPools Tasks.Follow Tasks.Get Tasks.List \
-                Tasks.ListUnfinished \
+                Tasks.ListUnfinished Updates.Status \
                 Upgrades.GetRelease Upgrades.Status Users.BeginTotp Users.CreateToken \
                 Users.DisableTotp Users.EnableTotp Users.ListGroups Users.ListTokens \
                 Users.RevokeToken Users.SetPassword Users.Show Vms.List Vms.ListSnapshots Vms.Log \
@@ -122,6 +122,7 @@ fn each_role_may_do_what_it_may_and_no_more() {
                        Nodes.TestFencing Notifications.List Notifications.Test \
                        Storage.CreateNetwork Storage.CreatePool Storage.DeleteNetwork \
                        Storage.DeletePool Tasks.Resolve \
+                       Updates.Cancel Updates.Check Updates.Start \
                        Upgrades.Finish Users.CheckRealm Users.Create \
                        Users.CreateGroup Users.Delete Users.DeleteGroup Users.List Users.Update \
                        Users.UpdateGroup Volumes.ConvertPool Volumes.MoveCopy Volumes.UseStaleCopy \
@@ -160,6 +161,7 @@ fn nodes_and_root_are_limited_by_no_document_and_secrets_are_for_root() {
             "Peer.",
             "PoolPeer.",
             "Raft.",
+            "Updates.Inspect",
         ];
         assert!(only_node.iter().all(|call| services.iter().any(|it| call.starts_with(it))));
     }

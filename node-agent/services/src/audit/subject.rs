@@ -70,6 +70,11 @@ pub(super) fn of_request(rule: &Rule, bytes: &[u8]) -> Option<String> {
             let bridge: v1::BridgeInterfaceRequest = decode(bytes)?;
             tried(format!("{} {}", bridge.node, bridge.interface), bridge.dry_run)
         }
+        ("Updates", "Start") => {
+            let start: v1::StartClusterUpdateRequest = decode(bytes)?;
+            let reboot = if start.reboot.is_empty() { "if-needed" } else { start.reboot.as_str() };
+            format!("reboot={reboot} {}", start.stop_vms.join(" ")).trim_end().to_owned()
+        }
         // Never the URL, which may have a password.
         ("Imports", "ImportImage") => {
             let header = decode::<v1::ImageImportRequest>(bytes)?.header?;

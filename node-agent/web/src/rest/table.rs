@@ -115,6 +115,10 @@ pub(crate) static TABLE: &[(&str, &[Route])] = &[
         post("/cluster/certificates/revoke", "Membership.RevokeCertificates", "Revoke client certificates"),
         get("/cluster/ca", "Membership.GetCaStatus", "Show the CA's status"),
         post("/cluster/ca/rotate", "Membership.RotateCa", "Begin or finish a rotation of the CA"),
+        get("/cluster/update", "Updates.Status", "Show the running update of the nodes, or the last one"),
+        post("/cluster/update", "Updates.Start", "Update the nodes' packages, one node at a time"),
+        post("/cluster/update/check", "Updates.Check", "List pending updates and the VMs that would stop"),
+        post("/cluster/update/cancel", "Updates.Cancel", "Cancel the running update"),
         get("/cluster/upgrade", "Upgrades.Status", "Show the status of an upgrade"),
         post("/cluster/upgrade/finish", "Upgrades.Finish", "Finish an upgrade"),
         get("/version", "Upgrades.GetRelease", "Show the release of the node that answers"),
@@ -251,6 +255,7 @@ pub(super) static EXCLUDED: &[(&str, &str)] = &[
     ("Peer", "between agents"),
     ("PoolPeer", "between agents"),
     ("Raft", "between agents"),
+    ("Updates.Inspect", "between agents"),
     ("VmDisplay", "between an agent and its VM processes"),
     ("VmProcess", "between an agent and its VM processes"),
 ];

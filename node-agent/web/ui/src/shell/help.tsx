@@ -34,6 +34,7 @@ const PAGES = [
   ["/audit", "how-to/access.html#audit-log"],
   ["/settings/notifications", "how-to/monitoring.html#notifications"],
   ["/settings/certificates", "how-to/web.html#certificates"],
+  ["/settings/updates", "how-to/updates.html"],
   ["/settings/upgrade", "how-to/upgrading.html"],
   ["/settings", "how-to/configuration.html"],
   ["/guide", "how-to/web.html#setup-guide"],

@@ -15,6 +15,7 @@ import { can } from "../../session";
 import { Certificates } from "./certificates";
 import { CLUSTER, General } from "./general";
 import { Notifications } from "./notifications";
+import { Updates } from "./updates";
 import { Upgrade } from "./upgrade";
 
 const actions = () => [
@@ -72,6 +73,7 @@ export function SettingsPage({ tab = "" }: { tab?: string }) {
     { id: "", label: "Cluster", View: General },
     ...(can("Notifications.List") ? [{ id: "notifications", label: "Notifications", View: Notifications }] : []),
     { id: "certificates", label: "Certificates", View: Certificates },
+    { id: "updates", label: "Updates", View: Updates },
     { id: "upgrade", label: "Upgrade", View: Upgrade },
   ].map((it) => ({ ...it, href: `/settings${it.id && `/${it.id}`}` }));
   const { id, View } = tabs.find((it) => it.id === tab) ?? { id: "", View: General };

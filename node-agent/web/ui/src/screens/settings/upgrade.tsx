@@ -44,7 +44,7 @@ export function Upgrade() {
           </Notice>
           <Card
             title="Releases"
-            description="Upgrade one node at a time: drain it, install the new package, and resume it."
+            description="The tab Updates installs a new release on one node at a time."
             flush
             actions={<ActionBar actions={[finish(status)]} />}
           >
