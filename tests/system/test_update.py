@@ -3,7 +3,7 @@
 import tempfile
 
 import pytest
-from cluster import HERE, Cluster, wait
+from cluster import HERE, LIMIT, Cluster, wait
 from playwright.sync_api import expect
 from screens import button, look, press, row, shows_command
 
@@ -21,6 +21,13 @@ def write(node, **files):
 
 def lines(node, name):
     return (node.folder / "host" / name).read_text().splitlines()
+
+
+def start(cluster, *flags):
+    def ready():
+        return '"obstacles": []' in cluster.ctl("cluster", "update", "--dry-run", "-o", "json", check=False).stdout
+    wait("all nodes answer", ready)
+    cluster.ctl("cluster", "update", "--yes", *flags)
 
 
 @pytest.fixture(scope="module")
@@ -56,12 +63,6 @@ def test_nodes_are_updated_in_turn_through_restarts_failures_and_a_new_leader(cl
 
     def drained():
         return [node["name"] for node in cluster.json("node", "list")["nodes"] if node["draining"]]
-
-    def start(*flags):
-        def ready():
-            return '"obstacles": []' in cluster.ctl("cluster", "update", "--dry-run", "-o", "json", check=False).stdout
-        wait("all nodes answer", ready)
-        cluster.ctl("cluster", "update", "--yes", *flags)
 
     plan = cluster.json("cluster", "update", "--dry-run")
     assert [(node["node"], len(node["packages"]), node["reboots"]) for node in plan["nodes"]] == [
@@ -100,7 +101,7 @@ def test_nodes_are_updated_in_turn_through_restarts_failures_and_a_new_leader(cl
     write(n2, dkms="zfs/2.3.9, 99.0-new, x86_64: installed\n")
     for node in (n1, witness):
         write(node, fail="E: No space left on device\n")
-    start("--no-wait")
+    start(cluster, "--no-wait")
     update = wait("the update ends", ended)
     assert update["state"] == "failed" and "No space left on device" in update["error"]
     assert update["nodes"][0] == {"node": "n2", "step": "done", "rebooted": True, "drained": False}
@@ -112,7 +113,7 @@ def test_nodes_are_updated_in_turn_through_restarts_failures_and_a_new_leader(cl
     for node in (first, last):
         write(node, fail="")
     write(first, hold="yes")
-    start("--no-wait")
+    start(cluster, "--no-wait")
     wait("apt runs again", lambda: len(lines(first, "installs")) == 2)
     assert cluster.json("cluster", "update", "cancel")["state"] == "cancelled"
     starts = first.log().count("member of `test`")
@@ -120,9 +121,21 @@ def test_nodes_are_updated_in_turn_through_restarts_failures_and_a_new_leader(cl
     wait("the agent has restarted", lambda: first.log().count("member of `test`") > starts)
     assert (lines(first, "pending"), lines(last, "installs")) == ([], [])
 
-    start()
+    start(cluster)
     assert steps(ended()) == [f"{first.name} done", f"{last.name} done"]
     assert drained() == [] and [len(lines(node, "boots")) for node in cluster.nodes] == [1, 2, 1]
     assert not any(node["included"] for node in cluster.json("cluster", "update")["nodes"])
     audit = cluster.admin.get("/api/v1/audit").text
     assert "Updates.Start" in audit and "Updates.Cancel" in audit
+
+    # A shutdown cancels an update, and does not wait for its apt.
+    for node in cluster.nodes:
+        write(node, pending=HOLDFAST, hold="yes", installs="")
+    start(cluster, "--no-wait", "--reboot", "always")
+    wait("apt runs", lambda: any(lines(node, "installs") for node in cluster.nodes))
+    cluster.ctl("cluster", "shutdown", "--yes", "--no-wait")
+    for node in (n1, n2):
+        node.process.wait(LIMIT)
+    n1.start()
+    wait("the update is cancelled",
+         lambda: "cancelled by a cluster shutdown" in n1.ctl("cluster", "update", "status", check=False).stdout)

@@ -28,7 +28,7 @@ use proto::{Name, Reason, v1};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::others::Others;
-use super::{Machine, absence, guests};
+use super::{Machine, absence, guests, update};
 use crate::failure::Failure;
 use crate::store::UpdateError;
 use crate::store::events::stamped;
@@ -113,7 +113,11 @@ async fn run(machine: Machine, task: TaskContext, user: String, limit: Duration)
     task.log(format!("the cluster shuts down, within {} s", limit.as_secs()));
     let others = Others::of(&machine, user, deadline);
     let own_part = async {
-        shut_guests_down(&machine, &task, &others, limit - RESERVE.min(limit / 4)).await;
+        let guest_limit = limit - RESERVE.min(limit / 4);
+        tokio::join!(
+            shut_guests_down(&machine, &task, &others, guest_limit),
+            cancel_update(&machine, &task)
+        );
         if let Err(why) = record_absence(&machine, &task).await {
             task.log(format!("the cluster will treat this node as failed: {why}"));
         }
@@ -137,6 +141,16 @@ async fn run(machine: Machine, task: TaskContext, user: String, limit: Duration)
     };
     let remedy = "power the machine off by hand, or restart its agent to run VMs again";
     Err(Failure::new(Reason::NodeShutdownFailed, cause).with_remedy(remedy).into())
+}
+
+async fn cancel_update(machine: &Machine, task: &TaskContext) {
+    match timeout(RECORD_LIMIT, update::cancel_for_shutdown(&machine.store)).await {
+        Ok(Ok(false)) => {}
+        Ok(Ok(true)) => task.log("cancelled the running `cluster update`"),
+        Ok(Err(_)) | Err(_) => {
+            task.log("cannot cancel `cluster update`: it may continue at power-on")
+        }
+    }
 }
 
 /// Each stage waits for those before it, but only for their share of `limit`. So a guest that ignores

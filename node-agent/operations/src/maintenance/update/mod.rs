@@ -9,6 +9,7 @@
 //!
 //! Invariants: a node is drained or rebooted only while all nodes are online and all replicated disks
 //! are in sync. No VM is stopped unless the user has named it. The feature level is never raised.
+//! A `cluster shutdown` cancels the update, and no step begins on a node that takes part in one.
 
 mod decide;
 mod record;
@@ -26,6 +27,7 @@ pub use super::handles::Updater;
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
+use crate::store::Store;
 
 fn host_failure(message: String) -> Failure {
     Failure::new(Reason::FailedPrecondition, message)
@@ -42,7 +44,38 @@ fn require_idle(last: Option<&Run>) -> Result<(), Failure> {
     }
 }
 
+/// `None`: no update is running.
+async fn cancel_running(store: &Store, cause: &str, user: &str) -> Result<Option<Run>, Failure> {
+    let why = Failure::new(Reason::Cancelled, cause);
+    loop {
+        let (run, revision) = record::read(store, Consistency::Linearizable).await?;
+        let Some(mut run) = run.filter(|run| run.state == State::Running) else { return Ok(None) };
+        run.halt(State::Cancelled, &why, unix_ms());
+        if record::write(store, &run, revision, user).await? {
+            return Ok(Some(run));
+        }
+    }
+}
+
+/// Keeps an update from continuing at power-on, and returns whether this call has cancelled one. Needs
+/// a quorum only if this node knows of a running update.
+pub(super) async fn cancel_for_shutdown(store: &Store) -> Result<bool, Failure> {
+    let (last, _) = record::read(store, Consistency::Stale).await?;
+    if last.is_none_or(|run| run.state != State::Running) {
+        return Ok(false);
+    }
+    Ok(cancel_running(store, "cancelled by a cluster shutdown", "system").await?.is_some())
+}
+
 impl Updater {
+    fn require_no_shutdown(&self) -> Result<(), Failure> {
+        if self.machine.departure.cluster_task().is_none() {
+            return Ok(());
+        }
+        Err(Failure::new(Reason::WrongState, "the cluster is shutting down")
+            .with_remedy("update it after power-on"))
+    }
+
     fn require_level(&self) -> Result<(), Failure> {
         if self.drain.store.cluster().level() >= Level::TWO {
             return Ok(());
@@ -105,6 +138,7 @@ impl Updater {
             turns: plan.turns,
             ..Run::default()
         };
+        self.require_no_shutdown()?;
         if !record::write(store, &run, revision, &caller.user).await? {
             return Err(Failure::contended("the cluster's update"));
         }
@@ -125,18 +159,11 @@ impl Updater {
 
     /// Ends the update. The current node stays as it is, also if it is drained.
     pub async fn cancel(&self, caller: &Caller) -> Result<ClusterUpdate, Failure> {
-        let store = &self.drain.store;
-        let why = Failure::new(Reason::Cancelled, format!("cancelled by {}", caller.user));
-        loop {
-            let (run, revision) = record::read(store, Consistency::Linearizable).await?;
-            let Some(mut run) = run.filter(|run| run.state == State::Running) else {
-                return Err(Failure::new(Reason::WrongState, "no update is running"));
-            };
-            run.halt(State::Cancelled, &why, unix_ms());
-            if record::write(store, &run, revision, &caller.user).await? {
-                return Ok(self.show(&run).await);
-            }
-        }
+        let cause = format!("cancelled by {}", caller.user);
+        let Some(run) = cancel_running(&self.drain.store, &cause, &caller.user).await? else {
+            return Err(Failure::new(Reason::WrongState, "no update is running"));
+        };
+        Ok(self.show(&run).await)
     }
 
     async fn show(&self, run: &Run) -> ClusterUpdate {

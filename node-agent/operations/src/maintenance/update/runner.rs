@@ -84,9 +84,9 @@ impl Updater {
         }
     }
 
-    /// Returns when the update has been cancelled, or halted by the leader.
+    /// Returns when the update has been cancelled or halted by the leader, or the cluster shuts down.
     async fn ended(&self, run: &Run) {
-        loop {
+        while self.require_no_shutdown().is_ok() {
             tokio::time::sleep(TICK).await;
             if let Ok((now, _)) = record::read(&self.drain.store, Consistency::Stale).await
                 && !now.is_some_and(|now| now.is_still_at(run))

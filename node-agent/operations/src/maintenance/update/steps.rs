@@ -31,6 +31,7 @@ impl Updater {
     /// Performs `turn.step`, and notes in `turn` what later steps need.
     pub(super) async fn perform(&self, run: &Run, turn: &mut Turn) -> Result<(), Failure> {
         self.require_own_host()?;
+        self.require_no_shutdown()?;
         match turn.step {
             Step::Download => self.download(run, turn).await,
             Step::Drain => self.drain_node(run, turn).await,
@@ -77,6 +78,7 @@ impl Updater {
         threatened.retain(|vm| protected.contains(vm));
         refuse_to_stop(&threatened)?;
 
+        self.require_no_shutdown()?;
         drain::set_maintenance(store, id, &self.drain.peers.own_name(), true).await?;
         leader_transfer::transfer_if_drained(store, id).await;
         if view.hosts.iter().all(|host| host.id == id || host.witness) {
@@ -101,7 +103,11 @@ impl Updater {
 
     async fn install(&self, run: &Run, turn: &mut Turn) -> Result<(), Failure> {
         let directory = self.config.data_dir.join("update");
-        packages::install(&directory, &run.id, selected(run)).await.map_err(host_failure)?;
+        let versions = async {
+            let versions = selected(run).await?;
+            self.require_no_shutdown().map(|()| versions).map_err(|failure| failure.to_string())
+        };
+        packages::install(&directory, &run.id, versions).await.map_err(host_failure)?;
         let reason = packages::reboot::reason().await.map_err(host_failure)?;
         turn.old_boot_id = run.reboot.applies(reason.is_some()).then(boot_id);
         Ok(())

@@ -76,6 +76,7 @@ impl Updater {
     /// This node's pending updates.
     pub async fn inspect(&self, refresh: bool) -> Result<NodeUpdates, Failure> {
         self.require_own_host()?;
+        self.require_no_shutdown()?;
         if refresh {
             packages::refresh().await.map_err(host_failure)?;
         }
