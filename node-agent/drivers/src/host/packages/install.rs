@@ -11,8 +11,8 @@ const INSTALL_LIMIT: Duration = Duration::from_secs(2 * 3600);
 const POLL: Duration = Duration::from_millis(500);
 
 /// Installs the `NAME=VERSION` that `versions` yields, once for each `id`: a further call waits for the
-/// same installation and returns its result. One that a power cut has interrupted is started again.
-/// Dropping the future does not stop apt.
+/// same installation and returns its result. One that a power cut has interrupted is started again,
+/// unless it has left unmet dependencies. Dropping the future does not stop apt.
 pub async fn install(
     directory: &Path,
     id: &str,

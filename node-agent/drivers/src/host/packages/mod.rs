@@ -16,9 +16,17 @@ pub use self::install::install;
 const QUERY_LIMIT: Duration = Duration::from_secs(60);
 const REFRESH_LIMIT: Duration = Duration::from_secs(120);
 const DOWNLOAD_LIMIT: Duration = Duration::from_secs(3600);
-/// With `--only-upgrade`, new dependencies stay marked as automatic, so old kernels can be autoremoved.
-const INSTALL: [&str; 6] =
-    ["install", "--yes", "--only-upgrade", "--no-remove", "-o", "DPkg::Lock::Timeout=300"];
+/// Without `--mark-auto`, apt marks each named package as manually installed, and never autoremoves it.
+/// With it, an upgraded package keeps its mark.
+const INSTALL: [&str; 7] = [
+    "install",
+    "--yes",
+    "--only-upgrade",
+    "--mark-auto",
+    "--no-remove",
+    "-o",
+    "DPkg::Lock::Timeout=300",
+];
 
 /// `None`: the program is not installed.
 async fn output(
