@@ -102,7 +102,7 @@ pub(super) fn turns(
         }
         let mut turn = Turn { expects_reboot, ..Turn::new(host.id) };
         // Unless an operator has resumed it, and so accepted the node as it is.
-        if let Some(halted) = halted.filter(|turn| turn.owns_drain && host.drained) {
+        if let Some(halted) = halted.filter(|turn| turn.holds_drain() && host.drained) {
             (turn.owns_drain, turn.failed_checks) = (true, halted.failed_checks.clone());
         }
         turns.push(turn);
@@ -190,6 +190,10 @@ mod tests {
         let again = turns(&view, &found, Reboot::IfNeeded, Some(&last));
         assert_eq!(again[0], Turn { step: Step::Download, ..halted });
         assert_eq!(order(again), [4, 2, 3, 1]);
+
+        let resumed = Turn { step: Step::Sync, owns_drain: true, ..Turn::new(NodeId(4)) };
+        let last = Run { turns: vec![resumed], ..last };
+        assert!(!turns(&view, &found, Reboot::IfNeeded, Some(&last))[0].owns_drain);
     }
 
     #[test]

@@ -176,7 +176,7 @@ impl Updater {
                 node: self.drain.peers.name_of(turn.node),
                 step: if has_begun { turn.step.word() } else { "waiting" }.to_owned(),
                 rebooted: turn.old_boot_id.is_some() && turn.step > Step::Reboot,
-                drained: turn.owns_drain && turn.step <= Step::Resume && is_drained,
+                drained: turn.holds_drain() && is_drained,
             }
         });
         ClusterUpdate {

@@ -117,6 +117,11 @@ impl Turn {
         }
     }
 
+    /// Whether a drain of the node is the update's. After the step `resume`, it is an operator's.
+    pub(super) fn holds_drain(&self) -> bool {
+        self.owns_drain && self.step <= Step::Resume
+    }
+
     fn next_step(&self, reboot: Reboot) -> Step {
         match self.step {
             Step::Download if reboot == Reboot::Never => Step::Install,

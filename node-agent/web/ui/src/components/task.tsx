@@ -24,6 +24,7 @@ const KINDS: Record<string, string | undefined> = {
   "backup.verify-job": "Verify the backups of job",
   "node.shutdown": "Shut down",
   "cluster.shutdown": "Shut down cluster",
+  "cluster.update": "Update node",
   "ha.rehearse": "Rehearse the failure of",
   "storage.convert": "Convert pool",
   "storage.copy-move": "Move a copy of",
