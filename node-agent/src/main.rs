@@ -76,6 +76,9 @@ enum Command {
     /// Serve DHCP and DNS on one overlay network (started by the agent)
     #[command(hide = true)]
     GuestServices,
+    /// Print the files for the network document on standard input, as JSON (used by the installer)
+    #[command(hide = true)]
+    RenderNetwork,
     /// Pet the watchdog after the agent has ended (started by the agent)
     #[command(hide = true)]
     StandIn {
@@ -94,12 +97,25 @@ fn main() -> ExitCode {
             run(&flags, |config| node_agent::recover::run(config, &name, confirm.as_deref()))
         }
         Some(Command::GuestServices) => guest_services::run(),
+        Some(Command::RenderNetwork) => match render_network() {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                eprintln!("node-agent: {error:#}");
+                ExitCode::FAILURE
+            }
+        },
         Some(Command::StandIn { flags }) => run(&flags, |config| stand_in::run(&config)),
         None => run(&arguments.flags, |config| {
             let _stand_in = stand_in::spawn(&config);
             node_agent::agent::run(config)
         }),
     }
+}
+
+fn render_network() -> anyhow::Result<()> {
+    let document = host_network::Document::parse(&std::io::read_to_string(std::io::stdin())?)?;
+    println!("{}", serde_json::to_string(&host_network::permanent_files(&document))?);
+    Ok(())
 }
 
 /// Runs something with the agent's configuration.
