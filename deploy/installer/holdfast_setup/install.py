@@ -89,7 +89,13 @@ def partition(plan: Plan) -> None:
         run("udevadm", "settle")
         run("sfdisk", "--lock", "--wipe", "always", "--wipe-partitions", "always", disk.path,
             stdin=plan.partition_table())
-    run("udevadm", "wait", "--settle", "--timeout=120", *plan.partitions(POOL))
+    # udev rereads a table after sfdisk has closed the disk, which removes the partitions for a moment.
+    run("udevadm", "settle")
+    wait_for(*(path for number in (ESP, SYSTEM, POOL) for path in plan.partitions(number)))
+
+
+def wait_for(*devices: str) -> None:
+    run("udevadm", "wait", "--settle", "--timeout=120", *devices)
 
 
 def volume(plan: Plan, number: int, name: str, arrays: ExitStack) -> str:
@@ -102,6 +108,8 @@ def volume(plan: Plan, number: int, name: str, arrays: ExitStack) -> str:
     run("mdadm", "--create", array, "--run", "--level=1", "--raid-devices=2", "--metadata=1.2", "--bitmap=internal",
         "--homehost=any", "--assume-clean", *plan.partitions(number))
     arrays.callback(stop_array, array)
+    # mdadm waits only a few seconds for udev to make this link, and succeeds without it.
+    wait_for(array)
     return array
 
 
@@ -132,6 +140,6 @@ def configure(plan: Plan, volumes: list[str]) -> None:
         run("chroot", ROOT, "chpasswd", "--encrypted", stdin=f"root:{answers.password_hash}\n")
     if answers.keyboard != "us":
         run("chroot", ROOT, "setupcon", "--save-only")
-    if plan.is_mirror:
-        config = ROOT / "etc/mdadm/mdadm.conf"
-        write(config, config.read_text() + run("mdadm", "--detail", "--brief", *volumes))
+    config = ROOT / "etc/mdadm/mdadm.conf"
+    arrays = run("mdadm", "--detail", "--brief", *volumes) if plan.is_mirror else ""
+    write(config, f"{config.read_text()}# Do not start the arrays on guests' disks.\nAUTO homehost -all\n{arrays}")

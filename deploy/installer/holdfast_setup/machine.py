@@ -106,8 +106,9 @@ def describe(device: Device, links: tuple[str, ...] = ()) -> Disk:
 
 def disks() -> tuple[Disk, ...]:
     links = sorted(Path("/dev/disk/by-id").glob("*"))
+    # The major numbers of RAM disks and floppy drives, whose type is also `disk`.
     return tuple(describe(device, tuple(str(link) for link in links if str(link.resolve()) == device["path"]))
-                 for device in block_devices() if device["type"] == "disk" and device["size"])
+                 for device in block_devices("--exclude", "1,2") if device["type"] == "disk" and device["size"])
 
 
 def nics() -> tuple[Nic, ...]:
