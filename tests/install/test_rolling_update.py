@@ -3,7 +3,9 @@
 import json
 import re
 import shutil
+import socket
 import tomllib
+import uuid
 from types import SimpleNamespace
 
 import pytest
@@ -33,7 +35,7 @@ def guest(lan, nodes):
             dialog = press(page, "Create pool")
             fill(dialog, {"Name": "data", "Type": "replicated"})
             button(dialog, "Create pool").click()
-            expect(dialog).to_have_count(0)
+            page.wait_for_url("**/storage/data")
 
             page.goto("/vms/_new")
             button(page, "URL").click()
@@ -53,8 +55,12 @@ def ping(address):
     run("busybox", "ping", "-c", "1", "-w", "60", address)
 
 
-def guest_boot_id(node):
-    return node.until("echo boot-id | clusterctl vm connect web 7777", r"[0-9a-f-]{36}", COMMAND)[0]
+def guest_boot_id(address):
+    """From guest-probe, over the LAN."""
+    ping(address)
+    with socket.create_connection((address, 7777), COMMAND) as connection, connection.makefile() as lines:
+        connection.sendall(b"boot-id\n")
+        return uuid.UUID(lines.readline().strip())
 
 
 def boot_ids(nodes):
@@ -91,7 +97,7 @@ def test_an_update_reboots_every_node_and_the_guest_keeps_its_boot_id(lan, nodes
         node.ssh("rm /etc/apt/sources.list.d/debian.sources && cat >keyring.deb && dpkg --install keyring.deb",
                  stdin=(BUILT / "www/apt/holdfast-archive-keyring.deb").read_bytes())
     nodes[0].until("clusterctl storage show data", r"web.*in-sync")
-    before, guest_before = boot_ids(nodes), guest_boot_id(nodes[0])
+    before, guest_before = boot_ids(nodes), guest_boot_id(guest)
 
     assert version in nodes[0].ctl("cluster", "update", "--dry-run")
     nodes[0].ctl("cluster", "update", "--yes", "--no-wait", "--reboot", "always")
@@ -101,5 +107,4 @@ def test_an_update_reboots_every_node_and_the_guest_keeps_its_boot_id(lan, nodes
     for node in nodes:
         assert node.ssh("dpkg-query --show --showformat='${Version}' holdfast") == version
     assert not set(before) & set(boot_ids(nodes))
-    assert guest_boot_id(nodes[0]) == guest_before
-    ping(guest)
+    assert guest_boot_id(guest) == guest_before

@@ -55,6 +55,8 @@ def install(lan):
 
 
 def keep(lan, nodes):
+    # A cluster accepts another lease time only while HA is disarmed.
+    nodes[0].until("clusterctl ha disarm", "")
     for node in nodes:
         node.ssh("cat >>/etc/holdfast/node-agent.toml", stdin=TIMING.encode())
     for node in nodes:
@@ -75,4 +77,5 @@ def start(lan):
     for node in nodes:
         node.power_on([node.disk(node.name, KEPT / f"{node.name}.qcow2")])
     wait_online(nodes[0])
+    nodes[0].until("clusterctl ha arm", "")
     return nodes
