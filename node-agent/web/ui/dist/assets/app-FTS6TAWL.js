@@ -160,8 +160,8 @@ function useForm(initial2) {
   const [values, setValues] = useState(initial2);
   return {
     values,
-    set: (changes) => setValues((old) => ({ ...old, ...changes })),
-    bind: (key) => ({ value: values[key], onChange: (value) => setValues((old) => ({ ...old, [key]: value })) })
+    set: (changes2) => setValues((old) => ({ ...old, ...changes2 })),
+    bind: (key2) => ({ value: values[key2], onChange: (value) => setValues((old) => ({ ...old, [key2]: value })) })
   };
 }
 function Field({
@@ -347,10 +347,10 @@ function Tabs(props) {
   ] }, tab.id)) });
 }
 function Facts({ items }) {
-  return /* @__PURE__ */ jsx3("dl", { class: "facts", children: items.filter(([, value]) => value || value === 0).map(([key, value]) => /* @__PURE__ */ jsxs3(Fragment2, { children: [
-    /* @__PURE__ */ jsx3("dt", { children: key }),
+  return /* @__PURE__ */ jsx3("dl", { class: "facts", children: items.filter(([, value]) => value || value === 0).map(([key2, value]) => /* @__PURE__ */ jsxs3(Fragment2, { children: [
+    /* @__PURE__ */ jsx3("dt", { children: key2 }),
     /* @__PURE__ */ jsx3("dd", { children: value })
-  ] }, key)) });
+  ] }, key2)) });
 }
 
 // src/components/states.tsx
@@ -550,6 +550,23 @@ function useResource(path, { everyMs } = {}) {
   const state = entry?.state.value;
   return { data: state?.data, error: state?.error, reload: entry?.reload ?? (() => void 0) };
 }
+function useResources(paths, { everyMs } = {}) {
+  const used = useMemo(() => paths.map(entryOf), [paths.join(" ")]);
+  useLayoutEffect(() => {
+    const user2 = { everyMs };
+    for (const entry of used) {
+      entry.users.add(user2);
+      if (entry.users.size === 1) entry.reload();
+    }
+    return () => {
+      for (const entry of used) entry.users.delete(user2);
+    };
+  }, [used, everyMs]);
+  return used.map((entry) => {
+    const { data, error } = entry.state.value;
+    return { data, error, reload: entry.reload };
+  });
+}
 
 // src/session.ts
 var session = signal3();
@@ -636,11 +653,11 @@ function Login() {
     if (known.logged_in && !link && !fragment.has("error")) enter(await api.get("/session"));
     else setMethods(known);
   };
-  const start = () => void begin().catch(setError);
+  const start2 = () => void begin().catch(setError);
   useLayoutEffect2(() => {
-    start();
-    addEventListener("hashchange", start);
-    return () => removeEventListener("hashchange", start);
+    start2();
+    addEventListener("hashchange", start2);
+    return () => removeEventListener("hashchange", start2);
   }, []);
   useEffect3(() => element.current?.querySelector("input")?.focus(), [methods, challenge]);
   if (!methods && !error)
@@ -686,7 +703,7 @@ function Login() {
         children: [
           endedBecause.value && !error && /* @__PURE__ */ jsx6(Notice, { children: endedBecause.value }),
           /* @__PURE__ */ jsx6(ErrorNotice, { error: !!error && capitalize(messageOf(error)) }),
-          !methods ? /* @__PURE__ */ jsx6(Button, { onClick: start, children: "Try again" }) : challenge ? /* @__PURE__ */ jsxs5(Fragment6, { children: [
+          !methods ? /* @__PURE__ */ jsx6(Button, { onClick: start2, children: "Try again" }) : challenge ? /* @__PURE__ */ jsxs5(Fragment6, { children: [
             /* @__PURE__ */ jsx6(
               TextField,
               {
@@ -739,8 +756,8 @@ function Login() {
 }
 
 // src/shell/shell.tsx
-import { Bug, Compass as Compass3, Lock as Lock3 } from "./lib-lucide-a0a83696.js";
-import { useEffect as useEffect21, useErrorBoundary, useRef as useRef12, useState as useState25 } from "./lib-preact-3d10af82.js";
+import { Bug, Compass as Compass4, Lock as Lock3 } from "./lib-lucide-a0a83696.js";
+import { useEffect as useEffect22, useErrorBoundary, useRef as useRef12, useState as useState26 } from "./lib-preact-3d10af82.js";
 
 // src/actions/action.tsx
 import { signal as signal6 } from "./lib-preact-3d10af82.js";
@@ -907,9 +924,9 @@ var STEP = 2;
 var collator;
 var PLAIN = /^[a-z0-9.-]*$/;
 var plainKey = (text) => text.replace(/0*(\d+)/g, (_, digits) => `0${String.fromCharCode(digits.length)}${digits}`);
-function sorted(rows, key, descending) {
-  if (!key) return rows;
-  const entries2 = rows.map((row) => ({ row, value: key(row) }));
+function sorted(rows, key2, descending) {
+  if (!key2) return rows;
+  const entries2 = rows.map((row) => ({ row, value: key2(row) }));
   const plain = entries2.every(({ value }) => typeof value === "string" && PLAIN.test(value));
   if (plain) for (const entry of entries2) entry.value = plainKey(String(entry.value));
   const compare = (a, b) => {
@@ -940,8 +957,8 @@ function useVisibleRows(count, long) {
       removeEventListener("resize", measure);
     };
   }, [long, count]);
-  const start = long ? Math.max(0, Math.min(first, count - size)) : 0;
-  return { body, start, end: long ? Math.min(count, start + size) : count };
+  const start2 = long ? Math.max(0, Math.min(first, count - size)) : 0;
+  return { body, start: start2, end: long ? Math.min(count, start2 + size) : count };
 }
 function Table({ columns: columns5, rowKey, href, selection, ...props }) {
   const [order, setOrder] = useState4({ by: props.sortBy, descending: props.descending ?? false });
@@ -950,13 +967,13 @@ function Table({ columns: columns5, rowKey, href, selection, ...props }) {
     [props.rows, order]
   );
   const long = rows.length > LONG && !columns5.some((column) => column.wrap);
-  const { body, start, end: end2 } = useVisibleRows(rows.length, long);
+  const { body, start: start2, end: end2 } = useVisibleRows(rows.length, long);
   if (rows.length === 0 && props.empty) return /* @__PURE__ */ jsx10(Fragment7, { children: props.empty });
   const classOf = (column) => classes(column.right && "right", column.wrap && "wrap", column.wideOnly && "wide-only");
   const selected = selection?.keys.size ? rows.filter((row) => selection.keys.has(rowKey(row))).length : 0;
-  const toggle = (key) => {
+  const toggle = (key2) => {
     const keys = new Set(selection?.keys);
-    if (!keys.delete(key)) keys.add(key);
+    if (!keys.delete(key2)) keys.add(key2);
     selection?.onChange(keys);
   };
   const open2 = (event, row) => {
@@ -1002,14 +1019,14 @@ function Table({ columns: columns5, rowKey, href, selection, ...props }) {
       })
     ] }) }),
     /* @__PURE__ */ jsxs9("tbody", { ref: body, children: [
-      spacer(start),
-      rows.slice(start, end2).map((row, index) => {
-        const key = rowKey(row);
-        const checked = selection?.keys.has(key);
+      spacer(start2),
+      rows.slice(start2, end2).map((row, index) => {
+        const key2 = rowKey(row);
+        const checked = selection?.keys.has(key2);
         return /* @__PURE__ */ jsxs9(
           "tr",
           {
-            "aria-rowindex": start + index + 2,
+            "aria-rowindex": start2 + index + 2,
             class: classes(href && "linked", checked && "selected"),
             onClick: (event) => open2(event, row),
             children: [
@@ -1017,15 +1034,15 @@ function Table({ columns: columns5, rowKey, href, selection, ...props }) {
                 "input",
                 {
                   type: "checkbox",
-                  "aria-label": `Select ${key}`,
+                  "aria-label": `Select ${key2}`,
                   checked,
-                  onChange: () => toggle(key)
+                  onChange: () => toggle(key2)
                 }
               ) }),
               columns5.map((column) => /* @__PURE__ */ jsx10("td", { class: classOf(column), children: column.cell(row) }, column.title))
             ]
           },
-          long ? start + index : key
+          long ? start2 + index : key2
         );
       }),
       spacer(rows.length - end2)
@@ -1050,6 +1067,8 @@ var KINDS2 = {
   "backup.job": "Run backup job",
   "backup.verify-job": "Verify the backups of job",
   "node.shutdown": "Shut down",
+  "cluster.shutdown": "Shut down cluster",
+  "cluster.update": "Update node",
   "ha.rehearse": "Rehearse the failure of",
   "storage.convert": "Convert pool",
   "storage.copy-move": "Move a copy of",
@@ -1402,7 +1421,7 @@ function followNotices() {
 }
 
 // src/screens/index.tsx
-import { LayoutDashboard, ListChecks as ListChecks4 } from "./lib-lucide-a0a83696.js";
+import { Compass as Compass3, LayoutDashboard, ListChecks as ListChecks4 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/backups/index.tsx
 import { Archive as Archive3, Compass } from "./lib-lucide-a0a83696.js";
@@ -1651,16 +1670,16 @@ function TomlEditor({
   ] });
 }
 var TYPING_PAUSE_MS = 600;
-function useDryRun(key, check2) {
+function useDryRun(key2, check3) {
   const [outcome, setOutcome] = useState9();
   useEffect8(() => {
-    if (key === false) return;
+    if (key2 === false) return;
     const stop = new AbortController();
     const keep = (result) => {
-      if (!stop.signal.aborted) setOutcome({ key, ...result });
+      if (!stop.signal.aborted) setOutcome({ key: key2, ...result });
     };
     const timer = setTimeout(() => {
-      check2(stop.signal).then(
+      check3(stop.signal).then(
         (answer) => keep({ answer }),
         (error) => keep({ error })
       );
@@ -1669,8 +1688,8 @@ function useDryRun(key, check2) {
       clearTimeout(timer);
       stop.abort();
     };
-  }, [key]);
-  return outcome?.key === key ? outcome : {};
+  }, [key2]);
+  return outcome?.key === key2 ? outcome : {};
 }
 var urlOf = (path, query2) => withQuery(url`/documents/${path}`, query2);
 function DraftFields(props) {
@@ -1686,7 +1705,7 @@ function DraftFields(props) {
   }, [path]);
   const { answer, error } = useDryRun(
     !!base && text !== base.text && text,
-    (signal11) => api.put(urlOf(path, { pending, dry_run: true }), { text }, { signal: signal11, revision: base?.revision })
+    (signal12) => api.put(urlOf(path, { pending, dry_run: true }), { text }, { signal: signal12, revision: base?.revision })
   );
   if (!base) return unread ? /* @__PURE__ */ jsx19(ErrorNotice, { error: unread }) : /* @__PURE__ */ jsx19(Loading, {});
   const refusals = error instanceof ApiError ? error.refusals : [];
@@ -1778,7 +1797,7 @@ function RowsField(props) {
   return /* @__PURE__ */ jsxs18(Fieldset, { label: props.label, hint: props.hint, children: [
     rows.map((row, index) => /* @__PURE__ */ jsxs18("div", { class: "field-row", children: [
       props.children(
-        (key) => ({ value: row[key], onChange: (value) => onChange(rows.with(index, { ...row, [key]: value })) }),
+        (key2) => ({ value: row[key2], onChange: (value) => onChange(rows.with(index, { ...row, [key2]: value })) }),
         row
       ),
       /* @__PURE__ */ jsx20(
@@ -2134,13 +2153,13 @@ var command = (job, replace) => clusterctl(
   [option("--verify-timeout", job.seconds > 0 && `${job.seconds}s`), option("--verify-pool", job.verify_pool)],
   [option("--notes", job.notes), job.disabled && "--disabled", replace && "--replace"]
 );
-var setJob = (job) => action({
+var setJob = (job, preset = {}) => action({
   label: job ? "Edit" : "Create job",
   title: job ? `Edit job ${job.name}` : "Create a backup job",
   submit: job && "Save",
   icon: job ? Pencil : Plus2,
   needs: "Backups.CreateJob",
-  initial: valuesOf(job),
+  initial: { ...valuesOf(job), ...preset },
   form: (form) => /* @__PURE__ */ jsx24(JobFields, { form, isNew: !job }),
   valid: ({ repo, all, configuration, vms: vms2, tags }) => !!repo && (all || configuration || vms2.length + tags.length > 0),
   command: (values) => command(visible(values), !!job),
@@ -3256,17 +3275,17 @@ function changedKeys(before, after) {
   const old = before;
   return Object.fromEntries(
     Object.entries(after).filter(
-      ([key, value]) => isBlank(value) ? !isBlank(old[key]) : JSON.stringify(value) !== JSON.stringify(old[key])
-    ).map(([key, value]) => [key, isBlank(value) ? null : value ?? null])
+      ([key2, value]) => isBlank(value) ? !isBlank(old[key2]) : JSON.stringify(value) !== JSON.stringify(old[key2])
+    ).map(([key2, value]) => [key2, isBlank(value) ? null : value ?? null])
   );
 }
 var PLAIN2 = /^(?!(true|false|inf|nan)$)([A-Za-z/][\w./:@-]*|\d+[A-Za-z]+)$/;
 function assignments(patch, prefix = "") {
   return Object.entries(patch).map(([name, value]) => {
-    const key = prefix + name;
-    if (value === null) return ["--unset", key];
-    if (typeof value === "object" && !Array.isArray(value)) return assignments(value, `${key}.`);
-    return `${key}=${typeof value === "string" && PLAIN2.test(value) ? value : JSON.stringify(value)}`;
+    const key2 = prefix + name;
+    if (value === null) return ["--unset", key2];
+    if (typeof value === "object" && !Array.isArray(value)) return assignments(value, `${key2}.`);
+    return `${key2}=${typeof value === "string" && PLAIN2.test(value) ? value : JSON.stringify(value)}`;
   });
 }
 var configSet = (path, patch) => clusterctl("config", "set", path, assignments(patch));
@@ -3512,7 +3531,7 @@ function Simulation() {
   const any = added.length > 0 || events2.some(([, names]) => names.length > 0);
   const { answer, error } = useDryRun(
     any && JSON.stringify(request),
-    (signal11) => api.post("/ha/simulate", request, { signal: signal11 })
+    (signal12) => api.post("/ha/simulate", request, { signal: signal12 })
   );
   const choose = (node, chosen) => {
     for (const [event, names] of events2) {
@@ -3623,8 +3642,8 @@ function* ofHa(ha) {
     const detail = `No VM is recovered until HA is armed again. Disarmed by ${ha.disarmed_by}.`;
     yield { tone: "warn", title: "High availability is disarmed", detail, href: "/ha" };
   }
-  for (const { key, error, effect: effect2 } of ha.unreadable) {
-    yield { tone: "danger", title: `${key} cannot be read`, detail: `${error}; ${effect2}`, href: "/ha" };
+  for (const { key: key2, error, effect: effect2 } of ha.unreadable) {
+    yield { tone: "danger", title: `${key2} cannot be read`, detail: `${error}; ${effect2}`, href: "/ha" };
   }
   for (const detail of degradations(ha)) {
     if (ha.space_warnings.includes(detail)) yield { tone: "warn", title: "Space is short", detail, href: "/storage" };
@@ -3787,11 +3806,11 @@ var VMS = [
 var MOST_PENDING = 20;
 function HaSummary({ ha }) {
   return /* @__PURE__ */ jsxs34(Fragment26, { children: [
-    ha.unreadable.map(({ key, error, effect: effect2 }) => /* @__PURE__ */ jsxs34(Notice, { tone: "danger", title: `${key} cannot be read`, children: [
+    ha.unreadable.map(({ key: key2, error, effect: effect2 }) => /* @__PURE__ */ jsxs34(Notice, { tone: "danger", title: `${key2} cannot be read`, children: [
       error,
       "; ",
       effect2
-    ] }, key)),
+    ] }, key2)),
     ha.degraded.length > 0 && /* @__PURE__ */ jsx38(Notice, { tone: "warn", title: "Protection is degraded", children: /* @__PURE__ */ jsx38("div", { class: "stack tight", children: degradations(ha).map((line) => /* @__PURE__ */ jsx38("p", { children: /* @__PURE__ */ jsx38(Prose, { text: line }) }, line)) }) }),
     ha.pending.length > 0 && /* @__PURE__ */ jsx38(Card, { title: "In progress or waiting", flush: true, children: /* @__PURE__ */ jsxs34("ul", { class: "list", children: [
       ha.pending.slice(0, MOST_PENDING).map(({ vm, why, excluded }) => /* @__PURE__ */ jsx38("li", { children: /* @__PURE__ */ jsxs34("div", { class: "grow", children: [
@@ -3963,11 +3982,11 @@ var PAGE = 50;
 var READS_PER_PAGE = 10;
 var historyOf = (path, exact, limit, before, follow2 = false) => withQuery("/history", { prefix: path, exact, limit, before_revision: before, follow: follow2 });
 var documentOf = (vm) => `vms/${vm.name}.toml`;
-async function find(path, exact, follow2, pages, signal11) {
+async function find(path, exact, follow2, pages, signal12) {
   const found = { changes: [], more: true, compacted: 0 };
   let before;
   for (let reads = pages * READS_PER_PAGE; reads > 0 && found.more && found.changes.length < pages * PAGE; reads--) {
-    const answer = await api.get(historyOf(path, exact, 4 * PAGE, before, follow2), { signal: signal11 });
+    const answer = await api.get(historyOf(path, exact, 4 * PAGE, before, follow2), { signal: signal12 });
     found.changes.push(...answer.changes.filter((change3) => !change3.path.startsWith("status/")));
     found.more = answer.more;
     found.compacted = answer.compacted_revision;
@@ -4038,9 +4057,9 @@ function Changes({ path, exact = false, vm }) {
   const [pages, setPages] = useState14(1);
   const follow2 = vm !== void 0 && path === documentOf(vm);
   const resource = useChanges(path, exact, follow2, pages);
-  return /* @__PURE__ */ jsx42(Card, { flush: true, children: /* @__PURE__ */ jsx42(Loaded, { from: resource, children: ({ changes, more, compacted }) => /* @__PURE__ */ jsxs38(Fragment29, { children: [
-    changes.length === 0 && /* @__PURE__ */ jsx42(Empty, { icon: History, title: more ? "No recent changes" : "No changes", children: path && `No change of ${path} is recorded.` }),
-    changes.map((change3) => /* @__PURE__ */ jsx42(
+  return /* @__PURE__ */ jsx42(Card, { flush: true, children: /* @__PURE__ */ jsx42(Loaded, { from: resource, children: ({ changes: changes2, more, compacted }) => /* @__PURE__ */ jsxs38(Fragment29, { children: [
+    changes2.length === 0 && /* @__PURE__ */ jsx42(Empty, { icon: History, title: more ? "No recent changes" : "No changes", children: path && `No change of ${path} is recorded.` }),
+    changes2.map((change3) => /* @__PURE__ */ jsx42(
       Fold,
       {
         summary: /* @__PURE__ */ jsxs38(Fragment29, { children: [
@@ -4053,7 +4072,7 @@ function Changes({ path, exact = false, vm }) {
           ] }),
           /* @__PURE__ */ jsx42("span", { class: "fold-cell short muted", children: /* @__PURE__ */ jsx42(Time, { unixMs: change3.at_ms }) })
         ] }),
-        children: () => /* @__PURE__ */ jsx42(Details, { change: change3, latest: changes.find((it) => it.path === change3.path) === change3, vm })
+        children: () => /* @__PURE__ */ jsx42(Details, { change: change3, latest: changes2.find((it) => it.path === change3.path) === change3, vm })
       },
       url`${change3.path}@${change3.revision}`
     )),
@@ -4105,7 +4124,7 @@ import { Users } from "./lib-lucide-a0a83696.js";
 import { jsx as jsx44 } from "./lib-preact-3d10af82.js";
 function limitToGrants(section, name, present) {
   const file = section === "pools" ? "storage" : "networks";
-  const key = `${section}.${name}.grant_tags`;
+  const key2 = `${section}.${name}.grant_tags`;
   const listed = (text) => listOf(text).length > 0 ? listOf(text) : null;
   return action({
     label: "Limit to grants",
@@ -4124,7 +4143,7 @@ function limitToGrants(section, name, present) {
         ...form.bind("tags")
       }
     ),
-    command: ({ tags }) => clusterctl("config", "set", file, listed(tags) ? `${key}=${JSON.stringify(listed(tags))}` : ["--unset", key]),
+    command: ({ tags }) => clusterctl("config", "set", file, listed(tags) ? `${key2}=${JSON.stringify(listed(tags))}` : ["--unset", key2]),
     run: ({ tags }) => api.patch(url`/documents/${file}.toml`, { [section]: { [name]: { grant_tags: listed(tags) } } })
   });
 }
@@ -4164,7 +4183,7 @@ function OverlayFields({ form }) {
 function editOverlay(network) {
   const { name, subnet, subnet6, domain, reach_storage, encrypt, mtu = NaN, nat = true } = network;
   const initial2 = { subnet, subnet6, domain, mtu, nat, reach_storage, encrypt };
-  const changes = (values) => Object.keys(initial2).filter((key) => !Object.is(values[key], initial2[key])).map((key) => [key, Number.isNaN(values[key]) ? 0 : values[key]]);
+  const changes2 = (values) => Object.keys(initial2).filter((key2) => !Object.is(values[key2], initial2[key2])).map((key2) => [key2, Number.isNaN(values[key2]) ? 0 : values[key2]]);
   return action({
     label: "Edit",
     title: `Edit network ${name}`,
@@ -4174,12 +4193,12 @@ function editOverlay(network) {
     when: isOverlay(network),
     initial: initial2,
     form: (form) => /* @__PURE__ */ jsx45(OverlayFields, { form }),
-    valid: (values) => changes(values).length > 0,
+    valid: (values) => changes2(values).length > 0,
     command: (values) => clusterctl(
       ["network", "set", name],
-      changes(values).map(([key, value]) => `--${key.replaceAll("_", "-")}=${value}`)
+      changes2(values).map(([key2, value]) => `--${key2.replaceAll("_", "-")}=${value}`)
     ),
-    run: (values) => api.patch(url`/networks/${name}`, Object.fromEntries(changes(values)))
+    run: (values) => api.patch(url`/networks/${name}`, Object.fromEntries(changes2(values)))
   });
 }
 function addForward({ name }, nics) {
@@ -4288,14 +4307,15 @@ function requestOf({ name, kind, mtu, subnet, subnet6, domain, nat, encrypt, bri
   const uplinks = Object.fromEntries(differing(more.uplinks));
   return { network: { ...common, bridge: bridge2, uplink, uplinks, vlan: numberOrAbsent(more.vlan) }, force: more.force };
 }
-var createNetwork = () => action({
+var createNetwork = (preset = {}) => action({
   label: "Create network",
   icon: Plus7,
   needs: "Storage.CreateNetwork",
   initial: {
     ...{ name: "", kind: "bridge", mtu: NaN },
     ...{ bridge: "hfbr0", uplink: "", uplinks: {}, vlan: NaN, force: false },
-    ...{ subnet: "", subnet6: "", domain: "", nat: true, reach_storage: false, encrypt: false }
+    ...{ subnet: "", subnet6: "", domain: "", nat: true, reach_storage: false, encrypt: false },
+    ...preset
   },
   form: (form) => /* @__PURE__ */ jsx46(NetworkFields, { form }),
   command: (values) => clusterctl(
@@ -4380,12 +4400,12 @@ var NIC_COLUMNS = [
   { title: "IPv6 address", wideOnly: true, cell: (it) => mono(it.ip6) }
 ];
 function Forwards({ network, nics }) {
-  const key = ({ port, protocol }) => `${port}/${protocol}`;
+  const key2 = ({ port, protocol }) => `${port}/${protocol}`;
   const columns5 = [
-    { title: "Node port", sort: (it) => it.port, cell: key },
+    { title: "Node port", sort: (it) => it.port, cell: key2 },
     { title: "VM", sort: (it) => it.vm, cell: vmLink2 },
     { title: "VM port", cell: (it) => it.to_port },
-    actionColumn(key, (it) => [removeForward(network, it)])
+    actionColumn(key2, (it) => [removeForward(network, it)])
   ];
   return /* @__PURE__ */ jsx47(Card, { title: "Port forwards", actions: /* @__PURE__ */ jsx47(ActionBar, { actions: [addForward(network, nics)] }), flush: true, children: /* @__PURE__ */ jsx47(
     Table,
@@ -4393,7 +4413,7 @@ function Forwards({ network, nics }) {
       label: "Port forwards",
       rows: network.forwards,
       columns: columns5,
-      rowKey: key,
+      rowKey: key2,
       sortBy: "Node port",
       empty: /* @__PURE__ */ jsx47(Empty, { icon: ArrowRightLeft, title: "No port is forwarded" })
     }
@@ -4489,11 +4509,15 @@ var joinNode = () => action({
   command: ({ ttl }) => clusterctl("cluster", "token", "create", "--ttl", ttl),
   run: ({ ttl }) => api.post("/cluster/join-tokens", { ttl_s: LIFETIMES[ttl] }),
   result: ({ token: token2, expires_unix_s }) => /* @__PURE__ */ jsxs43("ol", { class: "steps", children: [
-    /* @__PURE__ */ jsx48("li", { children: "Install Holdfast on the new machine, and start its agent." }),
     /* @__PURE__ */ jsxs43("li", { children: [
-      "Run this there as root before ",
+      "Install Holdfast on the new machine. The token is secret, and expires on ",
       dateTime(1e3 * expires_unix_s),
-      ". Keep the token secret.",
+      "."
+    ] }),
+    /* @__PURE__ */ jsxs43("li", { children: [
+      "Give the token to the installer: ",
+      /* @__PURE__ */ jsx48(CopyButton, { text: token2, label: "Copy token" }),
+      /* @__PURE__ */ jsx48("p", { children: "On a machine that is installed already, run this as root instead." }),
       /* @__PURE__ */ jsx48(CodeBlock, { text: clusterctl("cluster", "join", token2), copyLabel: "Copy join command" })
     ] }),
     /* @__PURE__ */ jsx48("li", { children: "The node appears in the list when it has joined." })
@@ -4666,33 +4690,84 @@ function nodeActions(node) {
 
 // src/screens/nodes/list.tsx
 import { Server, ShieldCheck as ShieldCheck4, Vote } from "./lib-lucide-a0a83696.js";
+
+// src/screens/nodes/shutdown.tsx
+import { Power as Power2 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment35, jsx as jsx49, jsxs as jsxs44 } from "./lib-preact-3d10af82.js";
+var LIMITS_MS = { "2min": 12e4, "5min": 3e5, "15min": 9e5 };
+function Steps() {
+  const plan = useResource("/cluster/shutdown").data;
+  if (!plan) return null;
+  return /* @__PURE__ */ jsxs44("ol", { class: "steps", children: [
+    plan.stages.map(({ vms: vms2 }) => /* @__PURE__ */ jsxs44("li", { children: [
+      "Shut down ",
+      someOf(vms2, 6),
+      "."
+    ] }, vms2[0])),
+    /* @__PURE__ */ jsxs44("li", { children: [
+      "Power off ",
+      someOf(plan.nodes, 6),
+      "."
+    ] })
+  ] });
+}
+var shutDownCluster = (cluster2) => action({
+  label: "Shut down cluster",
+  icon: Power2,
+  needs: "ClusterShutdown.Start",
+  when: cluster2 !== "",
+  description: "The VMs that run now start again at power-on.",
+  confirm: "This cannot be cancelled, and you cannot switch the nodes on from here.",
+  confirmName: cluster2,
+  initial: { limit: "5min" },
+  form: (form) => /* @__PURE__ */ jsxs44(Fragment35, { children: [
+    /* @__PURE__ */ jsx49(Steps, {}),
+    /* @__PURE__ */ jsx49(
+      SelectField,
+      {
+        label: "Power off at the latest after",
+        options: [
+          { value: "2min", label: "2 minutes" },
+          { value: "5min", label: "5 minutes" },
+          { value: "15min", label: "15 minutes" }
+        ],
+        ...form.bind("limit")
+      }
+    )
+  ] }),
+  follow: true,
+  command: ({ limit }) => clusterctl("cluster", "shutdown", "--limit", limit),
+  run: ({ limit }) => api.post("/cluster/shutdown", { cluster: cluster2, limit_ms: LIMITS_MS[limit] })
+});
+
+// src/screens/nodes/list.tsx
+import { Fragment as Fragment36, jsx as jsx50, jsxs as jsxs45 } from "./lib-preact-3d10af82.js";
 function NodeState({ node }) {
-  return /* @__PURE__ */ jsx49(Status, { state: node.draining && node.state === "online" ? "draining" : node.state });
+  return /* @__PURE__ */ jsx50(Status, { state: node.draining && node.state === "online" ? "draining" : node.state });
 }
 var COLUMNS8 = [
   {
     title: "Node",
     sort: (node) => node.name,
-    cell: (node) => /* @__PURE__ */ jsxs44("span", { class: "row", children: [
-      /* @__PURE__ */ jsx49("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
-      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx49(Badge, { children: "Leader" }),
-      node.troubles.length > 0 && /* @__PURE__ */ jsx49(Badge, { tone: "warn", title: node.troubles.join("; "), children: "Problem" })
+    cell: (node) => /* @__PURE__ */ jsxs45("span", { class: "row", children: [
+      /* @__PURE__ */ jsx50("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
+      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx50(Badge, { children: "Leader" }),
+      node.troubles.length > 0 && /* @__PURE__ */ jsx50(Badge, { tone: "warn", title: node.troubles.join("; "), children: "Problem" })
     ] })
   },
-  { title: "State", sort: (node) => node.state, cell: (node) => /* @__PURE__ */ jsx49(NodeState, { node }) },
-  { title: "Address", wideOnly: true, cell: (node) => /* @__PURE__ */ jsx49("span", { class: "mono", children: node.api_address }) },
+  { title: "State", sort: (node) => node.state, cell: (node) => /* @__PURE__ */ jsx50(NodeState, { node }) },
+  { title: "Address", wideOnly: true, cell: (node) => /* @__PURE__ */ jsx50("span", { class: "mono", children: node.api_address }) },
   {
     title: "CPU",
     width: "15%",
     wideOnly: true,
-    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx49(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
+    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx50(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
   },
   {
     title: "Memory",
     width: "22%",
     wideOnly: true,
-    cell: ({ name, usage, memory_bytes: total }) => usage ? /* @__PURE__ */ jsx49(
+    cell: ({ name, usage, memory_bytes: total }) => usage ? /* @__PURE__ */ jsx50(
       Meter,
       {
         label: `Memory of ${name}`,
@@ -4717,10 +4792,10 @@ function NodeList() {
   const nodes = resource.data?.nodes;
   const status = useResource("/cluster").data;
   const voters = status?.members.filter(({ member }) => member?.voter).length ?? 0;
-  return /* @__PURE__ */ jsxs44(Fragment35, { children: [
-    /* @__PURE__ */ jsx49(PageHeader, { title: "Nodes", description: "The machines that run VMs and keep the configuration.", children: /* @__PURE__ */ jsx49(ActionBar, { primary: true, actions: [joinNode()] }) }),
-    /* @__PURE__ */ jsxs44("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx49(
+  return /* @__PURE__ */ jsxs45(Fragment36, { children: [
+    /* @__PURE__ */ jsx50(PageHeader, { title: "Nodes", description: "The machines that run VMs and keep the configuration.", children: /* @__PURE__ */ jsx50(ActionBar, { primary: true, actions: [joinNode(), shutDownCluster(status?.cluster_name ?? "")] }) }),
+    /* @__PURE__ */ jsxs45("div", { class: "grid small", children: [
+      /* @__PURE__ */ jsx50(
         Stat,
         {
           label: "Online",
@@ -4729,7 +4804,7 @@ function NodeList() {
           unit: nodes && `of ${nodes.length}`
         }
       ),
-      /* @__PURE__ */ jsx49(
+      /* @__PURE__ */ jsx50(
         Stat,
         {
           label: "Quorum",
@@ -4738,9 +4813,9 @@ function NodeList() {
           unit: status && `needs ${Math.floor(voters / 2) + 1} of ${voters}`
         }
       ),
-      /* @__PURE__ */ jsx49(Stat, { label: "Failures tolerated", icon: ShieldCheck4, value: status?.quorum ? status.failures_tolerated : "\u2013" })
+      /* @__PURE__ */ jsx50(Stat, { label: "Failures tolerated", icon: ShieldCheck4, value: status?.quorum ? status.failures_tolerated : "\u2013" })
     ] }),
-    /* @__PURE__ */ jsx49(Card, { flush: true, children: /* @__PURE__ */ jsx49(Loaded, { from: resource, children: ({ nodes: nodes2 }) => /* @__PURE__ */ jsx49(
+    /* @__PURE__ */ jsx50(Card, { flush: true, children: /* @__PURE__ */ jsx50(Loaded, { from: resource, children: ({ nodes: nodes2 }) => /* @__PURE__ */ jsx50(
       Table,
       {
         label: "Nodes",
@@ -4785,7 +4860,7 @@ function color(token2) {
 }
 
 // src/components/graph.tsx
-import { jsx as jsx50, jsxs as jsxs45 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx51, jsxs as jsxs46 } from "./lib-preact-3d10af82.js";
 var HEIGHT = 160;
 var TOKENS = ["--fill", "--info", "--fill-warn", "--danger"];
 var token = (index) => TOKENS[index % TOKENS.length] ?? "--fill";
@@ -4857,28 +4932,28 @@ function Graph(props) {
       plot.setData([props.times, ...props.series.map(({ values }) => values)]);
   }, [plot, props.times, props.series]);
   const pointed = cursor === void 0 ? void 0 : props.times[cursor];
-  return /* @__PURE__ */ jsxs45("figure", { class: "graph", children: [
-    /* @__PURE__ */ jsxs45("figcaption", { children: [
-      /* @__PURE__ */ jsx50("strong", { class: "grow", children: props.title }),
+  return /* @__PURE__ */ jsxs46("figure", { class: "graph", children: [
+    /* @__PURE__ */ jsxs46("figcaption", { children: [
+      /* @__PURE__ */ jsx51("strong", { class: "grow", children: props.title }),
       props.series.map(({ label, values }, index) => {
         const value = values.at(cursor ?? -1);
-        return /* @__PURE__ */ jsxs45("span", { class: "number nowrap", children: [
-          /* @__PURE__ */ jsx50("span", { class: "swatch", style: { background: `var(${token(index)})` } }),
-          /* @__PURE__ */ jsx50("span", { class: "muted", children: label }),
+        return /* @__PURE__ */ jsxs46("span", { class: "number nowrap", children: [
+          /* @__PURE__ */ jsx51("span", { class: "swatch", style: { background: `var(${token(index)})` } }),
+          /* @__PURE__ */ jsx51("span", { class: "muted", children: label }),
           " ",
           typeof value === "number" ? props.format(value) : "\u2013"
         ] }, label);
       })
     ] }),
-    /* @__PURE__ */ jsxs45("div", { class: "graph-plot", title: pointed ? dateTime(pointed) : void 0, children: [
-      /* @__PURE__ */ jsx50("div", { ref: host }),
-      (failed || props.times.length < 2) && /* @__PURE__ */ jsx50("p", { class: "muted", children: failed ? "The graph could not be loaded. Reload the page." : "No samples yet" })
+    /* @__PURE__ */ jsxs46("div", { class: "graph-plot", title: pointed ? dateTime(pointed) : void 0, children: [
+      /* @__PURE__ */ jsx51("div", { ref: host }),
+      (failed || props.times.length < 2) && /* @__PURE__ */ jsx51("p", { class: "muted", children: failed ? "The graph could not be loaded. Reload the page." : "No samples yet" })
     ] })
   ] });
 }
 
 // src/components/usage.tsx
-import { jsx as jsx51, jsxs as jsxs46 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx52, jsxs as jsxs47 } from "./lib-preact-3d10af82.js";
 var RANGES = [
   { value: "", label: "Hour" },
   { value: "day", label: "Day" }
@@ -4893,12 +4968,12 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
     [history2]
   );
   const times = steps.map(({ at }) => 1e3 * at);
-  const line = (label, key, scale = 1) => ({
+  const line = (label, key2, scale = 1) => ({
     label,
-    values: steps.map(({ point }) => point ? point[key] * scale : null)
+    values: steps.map(({ point }) => point ? point[key2] * scale : null)
   });
-  return /* @__PURE__ */ jsxs46("div", { class: "grid graphs", children: [
-    /* @__PURE__ */ jsx51(
+  return /* @__PURE__ */ jsxs47("div", { class: "grid graphs", children: [
+    /* @__PURE__ */ jsx52(
       Graph,
       {
         title: "CPU",
@@ -4908,7 +4983,7 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
         max: 100
       }
     ),
-    /* @__PURE__ */ jsx51(
+    /* @__PURE__ */ jsx52(
       Graph,
       {
         title: "Memory",
@@ -4919,7 +4994,7 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
         binary: true
       }
     ),
-    /* @__PURE__ */ jsx51(
+    /* @__PURE__ */ jsx52(
       Graph,
       {
         title: "Disks",
@@ -4929,7 +5004,7 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
         binary: true
       }
     ),
-    /* @__PURE__ */ jsx51(
+    /* @__PURE__ */ jsx52(
       Graph,
       {
         title: "Network",
@@ -4944,16 +5019,16 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
 function UsageGraphs({ path, ...size }) {
   const range = query("range") === "day" ? "day" : "";
   const history2 = useResource(`${path}?range=${range || "hour"}`, { everyMs: 15e3 });
-  return /* @__PURE__ */ jsx51(
+  return /* @__PURE__ */ jsx52(
     Card,
     {
       title: "Usage",
-      actions: /* @__PURE__ */ jsx51(Segmented, { label: "Period", options: RANGES, value: range, onChange: (to) => setQuery("range", to) }),
-      children: /* @__PURE__ */ jsx51(Loaded, { from: history2, children: (history3) => history3.points.length === 0 ? /* @__PURE__ */ jsxs46("p", { class: "muted", children: [
+      actions: /* @__PURE__ */ jsx52(Segmented, { label: "Period", options: RANGES, value: range, onChange: (to) => setQuery("range", to) }),
+      children: /* @__PURE__ */ jsx52(Loaded, { from: history2, children: (history3) => history3.points.length === 0 ? /* @__PURE__ */ jsxs47("p", { class: "muted", children: [
         "No usage was recorded in the last ",
         range || "hour",
         "."
-      ] }) : /* @__PURE__ */ jsx51(Graphs, { history: history3, ...size }) })
+      ] }) : /* @__PURE__ */ jsx52(Graphs, { history: history3, ...size }) })
     }
   );
 }
@@ -4982,8 +5057,8 @@ function toToml(value) {
   return `{ ${tomlLines(value).join(", ")} }`;
 }
 var isEmpty = (value) => value === void 0 || value === "" || Number.isNaN(value) || Array.isArray(value) && value.length === 0;
-var tomlLines = (table) => Object.entries(table).flatMap(([key, value]) => isEmpty(value) ? [] : `${key} = ${toToml(value)}`);
-var stepsOf = (key) => key.split(/[.[\]]+/).flatMap((step) => /^\d+$/.test(step) ? +step : step || []);
+var tomlLines = (table) => Object.entries(table).flatMap(([key2, value]) => isEmpty(value) ? [] : `${key2} = ${toToml(value)}`);
+var stepsOf = (key2) => key2.split(/[.[\]]+/).flatMap((step) => /^\d+$/.test(step) ? +step : step || []);
 var valueAt = (tree2, steps) => steps.reduce((node, step) => node?.[step], tree2);
 function setAt(tree2, [step = "", ...rest], value) {
   if (rest.length > 0) setAt(tree2[step] ??= typeof rest[0] === "number" ? [] : {}, rest, value);
@@ -4993,15 +5068,15 @@ function setAt(tree2, [step = "", ...rest], value) {
 }
 function changesOf(spec, edits) {
   const text = (value) => isEmpty(value) ? "" : toToml(value);
-  return Object.entries(edits).filter(([key, value]) => text(value) !== text(valueAt(spec, stepsOf(key)))).map(([key, value]) => [key, isEmpty(value) ? void 0 : value]);
+  return Object.entries(edits).filter(([key2, value]) => text(value) !== text(valueAt(spec, stepsOf(key2)))).map(([key2, value]) => [key2, isEmpty(value) ? void 0 : value]);
 }
 function mergePatch(spec, edits) {
-  const changes = changesOf(spec, edits);
+  const changes2 = changesOf(spec, edits);
   const after = structuredClone(spec);
-  for (const [key, value] of changes) setAt(after, stepsOf(key), value);
+  for (const [key2, value] of changes2) setAt(after, stepsOf(key2), value);
   const patch = {};
-  for (const [key] of changes) {
-    const steps = stepsOf(key.replace(/\[.*/, ""));
+  for (const [key2] of changes2) {
+    const steps = stepsOf(key2.replace(/\[.*/, ""));
     const value = valueAt(after, steps);
     setAt(patch, steps, isEmpty(value) ? null : value);
   }
@@ -5009,44 +5084,44 @@ function mergePatch(spec, edits) {
 }
 var PLAIN3 = /^(?!(true|false|inf|nan)$)([a-z][\w./-]*|\d+[kmgt](ib)?)$/i;
 var setArguments = (spec, edits) => changesOf(spec, edits).map(
-  ([key, value]) => value === void 0 ? ["--unset", key] : `${key}=${typeof value === "string" && PLAIN3.test(value) ? value : toToml(value)}`
+  ([key2, value]) => value === void 0 ? ["--unset", key2] : `${key2}=${typeof value === "string" && PLAIN3.test(value) ? value : toToml(value)}`
 );
 var unlessDefault = (value, usual, written) => value === usual && written !== usual ? void 0 : value;
 
 // src/screens/vms/parts.tsx
-import { Fragment as Fragment36, jsx as jsx52, jsxs as jsxs47 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment37, jsx as jsx53, jsxs as jsxs48 } from "./lib-preact-3d10af82.js";
 var CREATE_PAGE = "/vms/_new";
 var useVm = (name) => useResource(url`/vms/${name}`, { everyMs: USAGE_MS });
 var stateOf = (vm) => vm.template ? "template" : vm.isolated ? "isolated" : vm.paused && vm.phase === "started" ? "paused" : vm.phase;
 function VmStatus({ vm }) {
-  return /* @__PURE__ */ jsx52(Status, { state: stateOf(vm), tone: vm.phase === "relocating" ? "info" : void 0 });
+  return /* @__PURE__ */ jsx53(Status, { state: stateOf(vm), tone: vm.phase === "relocating" ? "info" : void 0 });
 }
 function NodeLink({ node }) {
-  return node && can("viewer") ? /* @__PURE__ */ jsx52("a", { href: url`/nodes/${node}`, children: node }) : /* @__PURE__ */ jsx52(Fragment36, { children: node });
+  return node && can("viewer") ? /* @__PURE__ */ jsx53("a", { href: url`/nodes/${node}`, children: node }) : /* @__PURE__ */ jsx53(Fragment37, { children: node });
 }
 function MemoryMeter({ used, all }) {
-  return /* @__PURE__ */ jsx52("div", { class: "vm-memory", children: /* @__PURE__ */ jsx52(Meter, { label: "Memory", value: used, max: all, text: `${bytes(used)} of ${bytes(all)}` }) });
+  return /* @__PURE__ */ jsx53("div", { class: "vm-memory", children: /* @__PURE__ */ jsx53(Meter, { label: "Memory", value: used, max: all, text: `${bytes(used)} of ${bytes(all)}` }) });
 }
 function EventList({ events: events2 }) {
-  if (events2.length === 0) return /* @__PURE__ */ jsx52("p", { class: "vm-none", children: "Nothing has happened to this VM yet." });
-  return /* @__PURE__ */ jsx52("ul", { class: "list", children: events2.toReversed().map((event, index) => {
+  if (events2.length === 0) return /* @__PURE__ */ jsx53("p", { class: "vm-none", children: "Nothing has happened to this VM yet." });
+  return /* @__PURE__ */ jsx53("ul", { class: "list", children: events2.toReversed().map((event, index) => {
     const [, time, text = event] = /^(\d{4}-\S+Z) (.*)/s.exec(event) ?? [];
-    return /* @__PURE__ */ jsxs47("li", { class: "small-text", children: [
-      /* @__PURE__ */ jsx52("span", { class: "grow", children: text }),
-      /* @__PURE__ */ jsx52("span", { class: "muted", children: time && /* @__PURE__ */ jsx52(Time, { unixMs: Date.parse(time) }) })
+    return /* @__PURE__ */ jsxs48("li", { class: "small-text", children: [
+      /* @__PURE__ */ jsx53("span", { class: "grow", children: text }),
+      /* @__PURE__ */ jsx53("span", { class: "muted", children: time && /* @__PURE__ */ jsx53(Time, { unixMs: Date.parse(time) }) })
     ] }, index);
   }) });
 }
-var Columns = ({ children }) => /* @__PURE__ */ jsx52("div", { class: "grid vm-fields", children });
+var Columns = ({ children }) => /* @__PURE__ */ jsx53("div", { class: "grid vm-fields", children });
 function More({ label = "Advanced", children }) {
-  return /* @__PURE__ */ jsxs47("details", { class: "vm-more", children: [
-    /* @__PURE__ */ jsx52("summary", { children: label }),
-    /* @__PURE__ */ jsx52("div", { class: "stack", children })
+  return /* @__PURE__ */ jsxs48("details", { class: "vm-more", children: [
+    /* @__PURE__ */ jsx53("summary", { children: label }),
+    /* @__PURE__ */ jsx53("div", { class: "stack", children })
   ] });
 }
 function SizeField(props) {
   const wrong = props.value && !new RegExp(`^${SIZE_PATTERN}$`).test(props.value);
-  return /* @__PURE__ */ jsx52(TextField, { ...props, pattern: SIZE_PATTERN, error: wrong ? "Write a size such as 4GiB." : void 0 });
+  return /* @__PURE__ */ jsx53(TextField, { ...props, pattern: SIZE_PATTERN, error: wrong ? "Write a size such as 4GiB." : void 0 });
 }
 var poolOption = ({ name, kind, free_bytes }) => ({
   value: name,
@@ -5063,98 +5138,98 @@ var isRefusal = (error) => error instanceof ApiError && error.status >= 400 && e
 function useReport(value, report) {
   useEffect15(() => report(value), [value]);
 }
-var Lines = ({ lines }) => /* @__PURE__ */ jsx52(Fragment36, { children: lines.map((line) => line && /* @__PURE__ */ jsx52("p", { children: line }, line)) });
+var Lines = ({ lines }) => /* @__PURE__ */ jsx53(Fragment37, { children: lines.map((line) => line && /* @__PURE__ */ jsx53("p", { children: line }, line)) });
 
 // src/screens/nodes/checks.tsx
 import { RefreshCw } from "./lib-lucide-a0a83696.js";
 import { useState as useState16 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment37, jsx as jsx53, jsxs as jsxs48 } from "./lib-preact-3d10af82.js";
-var titleOf = (check2) => ["kvm", "cpu"].includes(check2) ? check2.toUpperCase() : capitalize(check2);
+import { Fragment as Fragment38, jsx as jsx54, jsxs as jsxs49 } from "./lib-preact-3d10af82.js";
+var titleOf = (check3) => ["kvm", "cpu"].includes(check3) ? check3.toUpperCase() : capitalize(check3);
 function Checks({ name }) {
   const [run2, setRun] = useState16(0);
   const { answer, error } = useDryRun(
     String(run2),
-    (signal11) => api.post(url`/nodes/${name}/check`, {}, { signal: signal11 })
+    (signal12) => api.post(url`/nodes/${name}/check`, {}, { signal: signal12 })
   );
-  return /* @__PURE__ */ jsxs48(Fragment37, { children: [
-    /* @__PURE__ */ jsx53(
+  return /* @__PURE__ */ jsxs49(Fragment38, { children: [
+    /* @__PURE__ */ jsx54(
       Card,
       {
         title: "Checks",
         description: "What VMs, migration and failover need of this node.",
         flush: true,
-        actions: /* @__PURE__ */ jsx53(Button, { small: true, icon: RefreshCw, busy: !answer && !error, onClick: () => setRun(run2 + 1), children: "Check again" }),
-        children: answer ? /* @__PURE__ */ jsx53("ul", { class: "list", children: answer.checks.map(({ name: name2, status, found, remedy }) => /* @__PURE__ */ jsxs48("li", { children: [
-          /* @__PURE__ */ jsx53("span", { class: "status-slot", children: /* @__PURE__ */ jsx53(Status, { state: status, label: status === "ok" ? "OK" : void 0 }) }),
-          /* @__PURE__ */ jsxs48("div", { class: "grow", children: [
-            /* @__PURE__ */ jsx53("strong", { children: titleOf(name2) }),
-            /* @__PURE__ */ jsx53("p", { class: "hint", children: /* @__PURE__ */ jsx53(Prose, { text: found }) }),
-            /* @__PURE__ */ jsx53("p", { class: "small-text", children: /* @__PURE__ */ jsx53(Prose, { text: capitalize(remedy) }) })
+        actions: /* @__PURE__ */ jsx54(Button, { small: true, icon: RefreshCw, busy: !answer && !error, onClick: () => setRun(run2 + 1), children: "Check again" }),
+        children: answer ? /* @__PURE__ */ jsx54("ul", { class: "list", children: answer.checks.map(({ name: name2, status, found, remedy }) => /* @__PURE__ */ jsxs49("li", { children: [
+          /* @__PURE__ */ jsx54("span", { class: "status-slot", children: /* @__PURE__ */ jsx54(Status, { state: status, label: status === "ok" ? "OK" : void 0 }) }),
+          /* @__PURE__ */ jsxs49("div", { class: "grow", children: [
+            /* @__PURE__ */ jsx54("strong", { children: titleOf(name2) }),
+            /* @__PURE__ */ jsx54("p", { class: "hint", children: /* @__PURE__ */ jsx54(Prose, { text: found }) }),
+            /* @__PURE__ */ jsx54("p", { class: "small-text", children: /* @__PURE__ */ jsx54(Prose, { text: capitalize(remedy) }) })
           ] })
-        ] }, name2 + found)) }) : error ? /* @__PURE__ */ jsx53(Empty, { icon: TONE_ICONS.danger, tone: "danger", title: "The node could not be checked", children: messageOf(error) }) : /* @__PURE__ */ jsx53(Loading, {})
+        ] }, name2 + found)) }) : error ? /* @__PURE__ */ jsx54(Empty, { icon: TONE_ICONS.danger, tone: "danger", title: "The node could not be checked", children: messageOf(error) }) : /* @__PURE__ */ jsx54(Loading, {})
       }
     ),
-    /* @__PURE__ */ jsx53(Command, { text: clusterctl("node", "check", name) })
+    /* @__PURE__ */ jsx54(Command, { text: clusterctl("node", "check", name) })
   ] });
 }
 
 // src/screens/nodes/disks.tsx
 import { HardDrive } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment38, jsx as jsx54, jsxs as jsxs49 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment39, jsx as jsx55, jsxs as jsxs50 } from "./lib-preact-3d10af82.js";
 var TONES = { worn: "warn", failing: "danger", unknown: "neutral" };
 var isUnused = (disk) => !disk.usage && !disk.obstacle;
 var usageOf = (disk) => disk.mount_points.includes("/") ? "System" : isUnused(disk) ? "Unused" : disk.usage || "\u2013";
 var notesOf = ({ smart, obstacle }) => capitalize([...smart?.findings ?? [], smart?.note, obstacle].filter(Boolean).join("; ")) || "\u2013";
 var figure = (value, unit) => value === void 0 ? "\u2013" : `${value}${unit}`;
 var COLUMNS9 = [
-  { title: "Device", cell: (disk) => /* @__PURE__ */ jsx54("span", { class: "mono", children: disk.name }) },
-  { title: "ID", wideOnly: true, cell: (disk) => /* @__PURE__ */ jsx54("span", { class: "mono", children: disk.id || "\u2013" }) },
+  { title: "Device", cell: (disk) => /* @__PURE__ */ jsx55("span", { class: "mono", children: disk.name }) },
+  { title: "ID", wideOnly: true, cell: (disk) => /* @__PURE__ */ jsx55("span", { class: "mono", children: disk.id || "\u2013" }) },
   { title: "Model", wideOnly: true, cell: (disk) => disk.model || "\u2013" },
   { title: "Size", right: true, cell: (disk) => bytes(disk.size_bytes) },
   { title: "Use", wideOnly: true, cell: usageOf },
   {
     title: "Health",
-    cell: ({ smart }) => smart ? /* @__PURE__ */ jsx54(Status, { state: smart.health, tone: TONES[smart.health], label: smart.health === "ok" ? "OK" : void 0 }) : "\u2013"
+    cell: ({ smart }) => smart ? /* @__PURE__ */ jsx55(Status, { state: smart.health, tone: TONES[smart.health], label: smart.health === "ok" ? "OK" : void 0 }) : "\u2013"
   },
   { title: "Wear", right: true, wideOnly: true, cell: ({ smart }) => figure(smart?.wear_percent, "%") },
   { title: "Temperature", right: true, wideOnly: true, cell: ({ smart }) => figure(smart?.temperature_celsius, " \xB0C") },
-  { title: "Notes", wideOnly: true, wrap: true, cell: (disk) => /* @__PURE__ */ jsx54(Prose, { text: notesOf(disk) }) }
+  { title: "Notes", wideOnly: true, wrap: true, cell: (disk) => /* @__PURE__ */ jsx55(Prose, { text: notesOf(disk) }) }
 ];
 function Disks({ name }) {
   const resource = useResource(url`/node-disks?node=${name}`, { everyMs: 3e4 });
-  return /* @__PURE__ */ jsxs49(Fragment38, { children: [
-    /* @__PURE__ */ jsx54(Card, { flush: true, children: /* @__PURE__ */ jsx54(Loaded, { from: resource, children: ({ disks }) => /* @__PURE__ */ jsx54(
+  return /* @__PURE__ */ jsxs50(Fragment39, { children: [
+    /* @__PURE__ */ jsx55(Card, { flush: true, children: /* @__PURE__ */ jsx55(Loaded, { from: resource, children: ({ disks }) => /* @__PURE__ */ jsx55(
       Table,
       {
         label: `Disks of ${name}`,
         rows: disks,
         columns: COLUMNS9,
         rowKey: (disk) => disk.name,
-        empty: /* @__PURE__ */ jsx54(Empty, { icon: HardDrive, title: `No disk was found on ${name}` })
+        empty: /* @__PURE__ */ jsx55(Empty, { icon: HardDrive, title: `No disk was found on ${name}` })
       }
     ) }) }),
-    /* @__PURE__ */ jsx54(Command, { text: clusterctl("node", "disk", "list", name) })
+    /* @__PURE__ */ jsx55(Command, { text: clusterctl("node", "disk", "list", name) })
   ] });
 }
 
 // src/screens/nodes/links.tsx
-import { jsx as jsx55 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx56 } from "./lib-preact-3d10af82.js";
 var TONES2 = { up: "ok", down: "danger" };
 var COLUMNS10 = [
   { title: "Link", cell: (link) => link.name },
-  { title: "Address", cell: (link) => /* @__PURE__ */ jsx55("span", { class: "mono", children: link.address }) },
+  { title: "Address", cell: (link) => /* @__PURE__ */ jsx56("span", { class: "mono", children: link.address }) },
   { title: "Interface", wideOnly: true, cell: (link) => link.interface || "\u2013" },
-  { title: "State", cell: (link) => /* @__PURE__ */ jsx55(Status, { state: link.state, tone: TONES2[link.state] }) },
+  { title: "State", cell: (link) => /* @__PURE__ */ jsx56(Status, { state: link.state, tone: TONES2[link.state] }) },
   { title: "No answer from", wideOnly: true, cell: (link) => [...link.down, ...link.silent].join(", ") || "\u2013" },
   { title: "Replaces a link to", wideOnly: true, cell: (link) => link.carries.join(", ") || "\u2013" }
 ];
 function Links({ links }) {
-  return /* @__PURE__ */ jsx55(Card, { title: "Cluster links", flush: true, children: /* @__PURE__ */ jsx55(Table, { label: "Cluster links", rows: links, columns: COLUMNS10, rowKey: (link) => link.name }) });
+  return /* @__PURE__ */ jsx56(Card, { title: "Cluster links", flush: true, children: /* @__PURE__ */ jsx56(Table, { label: "Cluster links", rows: links, columns: COLUMNS10, rowKey: (link) => link.name }) });
 }
 
 // src/screens/nodes/network.tsx
 import { Check as Check4, Network, Pencil as Pencil6, Undo2 as Undo24 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment39, jsx as jsx56, jsxs as jsxs50 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment40, jsx as jsx57, jsxs as jsxs51 } from "./lib-preact-3d10af82.js";
 var POLL_MS = 2e3;
 var TRIAL = "The node is offline for a few seconds. The change is rolled back unless you confirm it within 2 minutes.";
 var command2 = (node, ...words2) => clusterctl("node", "network", words2, "--node", node);
@@ -5167,7 +5242,7 @@ var bridge = (network, port) => action({
   when: !isOpen(network) && !port.master && ["ethernet", "bond"].includes(port.kind),
   description: `The bridge takes over the addresses of ${port.name}. ${TRIAL}`,
   initial: { name: "br0" },
-  form: (form) => /* @__PURE__ */ jsx56(TextField, { label: "Bridge name", required: true, mono: true, ...form.bind("name") }),
+  form: (form) => /* @__PURE__ */ jsx57(TextField, { label: "Bridge name", required: true, mono: true, ...form.bind("name") }),
   command: ({ name }) => command2(network.node, "bridge", port.name, "--name", name),
   run: ({ name }) => api.post(url`/nodes/${network.node}/network/bridge`, { interface: port.name, name })
 });
@@ -5181,7 +5256,7 @@ var edit = (network) => action({
   description: TRIAL,
   wide: true,
   initial: { document: network.document },
-  form: (form) => /* @__PURE__ */ jsx56(TomlEditor, { label: "Network document", ...form.bind("document") }),
+  form: (form) => /* @__PURE__ */ jsx57(TomlEditor, { label: "Network document", ...form.bind("document") }),
   command: ({ document: document2 }) => withInput(command2(network.node, "apply", "-f", "-"), document2),
   run: ({ document: document2 }) => api.put(url`/nodes/${network.node}/network`, { document: document2 })
 });
@@ -5204,28 +5279,28 @@ var decide = ({ node }) => [
   })
 ];
 var columns2 = (network) => [
-  { title: "Interface", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx56("span", { class: "mono", children: it.name }) },
+  { title: "Interface", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx57("span", { class: "mono", children: it.name }) },
   { title: "Kind", cell: (it) => it.kind },
   { title: "State", cell: (it) => it.state },
   { title: "Port of", wideOnly: true, cell: (it) => it.master || "\u2013" },
   { title: "MTU", right: true, wideOnly: true, cell: (it) => it.mtu },
-  { title: "Addresses", cell: (it) => /* @__PURE__ */ jsx56("span", { class: "mono", children: it.addresses.join(", ") || "\u2013" }) },
-  { title: "Actions", right: true, cell: (it) => /* @__PURE__ */ jsx56(ActionButton, { small: true, action: bridge(network, it) }) }
+  { title: "Addresses", cell: (it) => /* @__PURE__ */ jsx57("span", { class: "mono", children: it.addresses.join(", ") || "\u2013" }) },
+  { title: "Actions", right: true, cell: (it) => /* @__PURE__ */ jsx57(ActionButton, { small: true, action: bridge(network, it) }) }
 ];
 function NodeNetwork({ name }) {
   const resource = useResource(url`/nodes/${name}/network`, { everyMs: POLL_MS });
-  return /* @__PURE__ */ jsx56(Loaded, { from: resource, children: (network) => /* @__PURE__ */ jsxs50(Fragment39, { children: [
-    network.change === "applying" && /* @__PURE__ */ jsx56(Notice, { children: "A network change is being applied." }),
-    network.change === "pending" && /* @__PURE__ */ jsx56(Notice, { tone: "warn", title: "A network change awaits confirmation", children: /* @__PURE__ */ jsxs50("div", { class: "stack tight", children: [
-      /* @__PURE__ */ jsxs50("p", { children: [
+  return /* @__PURE__ */ jsx57(Loaded, { from: resource, children: (network) => /* @__PURE__ */ jsxs51(Fragment40, { children: [
+    network.change === "applying" && /* @__PURE__ */ jsx57(Notice, { children: "A network change is being applied." }),
+    network.change === "pending" && /* @__PURE__ */ jsx57(Notice, { tone: "warn", title: "A network change awaits confirmation", children: /* @__PURE__ */ jsxs51("div", { class: "stack tight", children: [
+      /* @__PURE__ */ jsxs51("p", { children: [
         "It is rolled back in ",
         network.seconds_left,
         " s. Check that you can still log in to the node."
       ] }),
-      /* @__PURE__ */ jsx56("div", { class: "row wrap", children: /* @__PURE__ */ jsx56(ActionBar, { actions: decide(network) }) })
+      /* @__PURE__ */ jsx57("div", { class: "row wrap", children: /* @__PURE__ */ jsx57(ActionBar, { actions: decide(network) }) })
     ] }) }),
-    network.change === "rolled-back" && /* @__PURE__ */ jsx56(Notice, { tone: "warn", title: "The last network change was rolled back", children: network.log }),
-    /* @__PURE__ */ jsx56(Card, { title: "Interfaces", flush: true, actions: /* @__PURE__ */ jsx56(ActionButton, { small: true, action: edit(network) }), children: /* @__PURE__ */ jsx56(
+    network.change === "rolled-back" && /* @__PURE__ */ jsx57(Notice, { tone: "warn", title: "The last network change was rolled back", children: network.log }),
+    /* @__PURE__ */ jsx57(Card, { title: "Interfaces", flush: true, actions: /* @__PURE__ */ jsx57(ActionButton, { small: true, action: edit(network) }), children: /* @__PURE__ */ jsx57(
       Table,
       {
         label: `Interfaces of ${name}`,
@@ -5233,38 +5308,38 @@ function NodeNetwork({ name }) {
         columns: columns2(network),
         rowKey: (it) => it.name,
         sortBy: "Interface",
-        empty: /* @__PURE__ */ jsx56(Empty, { icon: Network, title: "No interfaces" })
+        empty: /* @__PURE__ */ jsx57(Empty, { icon: Network, title: "No interfaces" })
       }
     ) })
   ] }) });
 }
 
 // src/screens/nodes/node.tsx
-import { Fragment as Fragment40, jsx as jsx57, jsxs as jsxs51 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment41, jsx as jsx58, jsxs as jsxs52 } from "./lib-preact-3d10af82.js";
 var VM_COLUMNS = [
   {
     title: "VM",
     sort: (vm) => vm.name,
-    cell: (vm) => /* @__PURE__ */ jsxs51("span", { class: "row", children: [
-      /* @__PURE__ */ jsx57("a", { class: "name", href: url`/vms/${vm.name}`, children: vm.name }),
-      vm.ha && /* @__PURE__ */ jsx57(Badge, { children: "HA" })
+    cell: (vm) => /* @__PURE__ */ jsxs52("span", { class: "row", children: [
+      /* @__PURE__ */ jsx58("a", { class: "name", href: url`/vms/${vm.name}`, children: vm.name }),
+      vm.ha && /* @__PURE__ */ jsx58(Badge, { children: "HA" })
     ] })
   },
-  { title: "State", sort: (vm) => vm.phase, cell: (vm) => /* @__PURE__ */ jsx57(Status, { state: stateOf(vm) }) },
-  { title: "Tags", wideOnly: true, cell: (vm) => /* @__PURE__ */ jsx57(Tags, { tags: vm.tags.slice(0, 3) }) },
+  { title: "State", sort: (vm) => vm.phase, cell: (vm) => /* @__PURE__ */ jsx58(Status, { state: stateOf(vm) }) },
+  { title: "Tags", wideOnly: true, cell: (vm) => /* @__PURE__ */ jsx58(Tags, { tags: vm.tags.slice(0, 3) }) },
   {
     title: "CPU",
     width: "20%",
     wideOnly: true,
     sort: (vm) => (vm.usage?.cpu_milli ?? -1) / vm.cpus,
-    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx57(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
+    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx58(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
   },
   { title: "vCPUs", right: true, wideOnly: true, sort: (vm) => vm.cpus, cell: (vm) => vm.cpus },
   { title: "Memory", right: true, sort: (vm) => vm.memory_bytes, cell: (vm) => bytes(vm.memory_bytes) }
 ];
 function NodeVms({ name }) {
   const resource = useVms(USAGE_MS);
-  return /* @__PURE__ */ jsx57(Card, { flush: true, children: /* @__PURE__ */ jsx57(Loaded, { from: resource, children: ({ vms: vms2 }) => /* @__PURE__ */ jsx57(
+  return /* @__PURE__ */ jsx58(Card, { flush: true, children: /* @__PURE__ */ jsx58(Loaded, { from: resource, children: ({ vms: vms2 }) => /* @__PURE__ */ jsx58(
     Table,
     {
       label: `VMs on ${name}`,
@@ -5273,7 +5348,7 @@ function NodeVms({ name }) {
       rowKey: (vm) => vm.name,
       href: (vm) => url`/vms/${vm.name}`,
       sortBy: "VM",
-      empty: /* @__PURE__ */ jsx57(Empty, { icon: Monitor2, title: `No VM is on ${name}` })
+      empty: /* @__PURE__ */ jsx58(Empty, { icon: Monitor2, title: `No VM is on ${name}` })
     }
   ) }) });
 }
@@ -5283,49 +5358,49 @@ function Summary({ node }) {
   const protection = useHa().data?.nodes.find((it) => it.name === name)?.protection;
   const levels = useDocument(`nodes/${name}.toml`).data?.value?.fencing ?? [];
   const assignable = memory * (node.memory_overcommit || 100) / 100;
-  const labels = Object.entries(node.labels).map(([key, value]) => `${key}=${value}`);
-  return /* @__PURE__ */ jsxs51(Fragment40, { children: [
-    /* @__PURE__ */ jsxs51("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx57(
+  const labels = Object.entries(node.labels).map(([key2, value]) => `${key2}=${value}`);
+  return /* @__PURE__ */ jsxs52(Fragment41, { children: [
+    /* @__PURE__ */ jsxs52("div", { class: "grid small", children: [
+      /* @__PURE__ */ jsx58(
         Stat,
         {
           label: "CPU",
           icon: Cpu,
           value: usage ? percent(usage.cpu_milli, 1e3 * cpus) : "\u2013",
           unit: `of ${plural(cpus, "CPU")}`,
-          children: usage && /* @__PURE__ */ jsx57(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" })
+          children: usage && /* @__PURE__ */ jsx58(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" })
         }
       ),
-      /* @__PURE__ */ jsx57(
+      /* @__PURE__ */ jsx58(
         Stat,
         {
           label: "Memory in use",
           icon: MemoryStick,
           value: usage ? bytes(usage.memory_used_bytes) : "\u2013",
           unit: `of ${bytes(memory)}`,
-          children: usage && /* @__PURE__ */ jsx57(Meter, { label: "Memory in use", value: usage.memory_used_bytes, max: memory })
+          children: usage && /* @__PURE__ */ jsx58(Meter, { label: "Memory in use", value: usage.memory_used_bytes, max: memory })
         }
       ),
-      /* @__PURE__ */ jsx57(Stat, { label: "Reserved by VMs", icon: PieChart, value: bytes(node.memory_reserved_bytes), children: /* @__PURE__ */ jsx57(Meter, { label: "Reserved by VMs", value: node.memory_reserved_bytes, max: assignable }) }),
-      /* @__PURE__ */ jsx57(Stat, { label: "VMs", icon: Monitor2, value: node.vms.length, href: url`/nodes/${name}/vms` })
+      /* @__PURE__ */ jsx58(Stat, { label: "Reserved by VMs", icon: PieChart, value: bytes(node.memory_reserved_bytes), children: /* @__PURE__ */ jsx58(Meter, { label: "Reserved by VMs", value: node.memory_reserved_bytes, max: assignable }) }),
+      /* @__PURE__ */ jsx58(Stat, { label: "VMs", icon: Monitor2, value: node.vms.length, href: url`/nodes/${name}/vms` })
     ] }),
-    usage && /* @__PURE__ */ jsx57(UsageGraphs, { path: url`/nodes/${name}/usage`, cpus, memoryBytes: memory }),
-    /* @__PURE__ */ jsxs51("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx57(Card, { title: "Details", children: /* @__PURE__ */ jsx57(
+    usage && /* @__PURE__ */ jsx58(UsageGraphs, { path: url`/nodes/${name}/usage`, cpus, memoryBytes: memory }),
+    /* @__PURE__ */ jsxs52("div", { class: "grid", children: [
+      /* @__PURE__ */ jsx58(Card, { title: "Details", children: /* @__PURE__ */ jsx58(
         Facts,
         {
           items: [
-            ["Address", /* @__PURE__ */ jsx57("span", { class: "mono", children: node.api_address })],
+            ["Address", /* @__PURE__ */ jsx58("span", { class: "mono", children: node.api_address })],
             ["Version", node.version],
             ["Uptime", usage && duration(1e3 * usage.uptime_s)],
             ["Virtualization", KVM[node.kvm] ?? node.kvm],
             ["Saved by KSM", !!usage?.ksm_saved_bytes && bytes(usage.ksm_saved_bytes)],
-            ["Labels", labels.length > 0 && /* @__PURE__ */ jsx57(Tags, { tags: labels })],
+            ["Labels", labels.length > 0 && /* @__PURE__ */ jsx58(Tags, { tags: labels })],
             ["Notes", node.notes]
           ]
         }
       ) }),
-      /* @__PURE__ */ jsx57(Card, { title: "Fencing", actions: levels.length > 0 && /* @__PURE__ */ jsx57(ActionButton, { small: true, action: testFencing(node) }), children: /* @__PURE__ */ jsx57(
+      /* @__PURE__ */ jsx58(Card, { title: "Fencing", actions: levels.length > 0 && /* @__PURE__ */ jsx58(ActionButton, { small: true, action: testFencing(node) }), children: /* @__PURE__ */ jsx58(
         Facts,
         {
           items: [
@@ -5340,7 +5415,7 @@ function Summary({ node }) {
         }
       ) })
     ] }),
-    node.links.length > 0 && /* @__PURE__ */ jsx57(Links, { links: node.links })
+    node.links.length > 0 && /* @__PURE__ */ jsx58(Links, { links: node.links })
   ] });
 }
 function NodePage({ name, tab = "" }) {
@@ -5356,29 +5431,29 @@ function NodePage({ name, tab = "" }) {
     { id: "events", label: "Events" }
   ].map((it) => ({ ...it, href: url`/nodes/${name}` + (it.id && `/${it.id}`) }));
   const current = tabs.some(({ id }) => id === tab) ? tab : "";
-  return /* @__PURE__ */ jsxs51(Fragment40, { children: [
-    /* @__PURE__ */ jsx57(
+  return /* @__PURE__ */ jsxs52(Fragment41, { children: [
+    /* @__PURE__ */ jsx58(
       PageHeader,
       {
         title: name,
         back: { label: "Nodes", href: "/nodes" },
-        badges: node && /* @__PURE__ */ jsxs51(Fragment40, { children: [
-          /* @__PURE__ */ jsx57(NodeState, { node }),
-          node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx57(Badge, { children: "Leader" })
+        badges: node && /* @__PURE__ */ jsxs52(Fragment41, { children: [
+          /* @__PURE__ */ jsx58(NodeState, { node }),
+          node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx58(Badge, { children: "Leader" })
         ] }),
-        children: node && /* @__PURE__ */ jsx57(ActionBar, { actions: nodeActions(node) })
+        children: node && /* @__PURE__ */ jsx58(ActionBar, { actions: nodeActions(node) })
       }
     ),
-    /* @__PURE__ */ jsx57(Loaded, { from: resource, children: (node2) => /* @__PURE__ */ jsxs51(Fragment40, { children: [
-      node2.troubles.map((trouble) => /* @__PURE__ */ jsx57(Notice, { tone: "warn", children: capitalize(trouble) }, trouble)),
-      /* @__PURE__ */ jsx57(Tabs, { current, tabs }),
-      current === "" && /* @__PURE__ */ jsx57(Summary, { node: node2 }),
-      current === "vms" && /* @__PURE__ */ jsx57(NodeVms, { name: node2.name }),
-      current === "disks" && /* @__PURE__ */ jsx57(Disks, { name: node2.name }),
-      current === "checks" && /* @__PURE__ */ jsx57(Checks, { name: node2.name }),
-      current === "firewall" && /* @__PURE__ */ jsx57(FirewallTab, { id: `node/${node2.name}` }),
-      current === "network" && /* @__PURE__ */ jsx57(NodeNetwork, { name: node2.name }),
-      current === "events" && /* @__PURE__ */ jsx57(HaEvents, { subject: node2.name })
+    /* @__PURE__ */ jsx58(Loaded, { from: resource, children: (node2) => /* @__PURE__ */ jsxs52(Fragment41, { children: [
+      node2.troubles.map((trouble) => /* @__PURE__ */ jsx58(Notice, { tone: "warn", children: capitalize(trouble) }, trouble)),
+      /* @__PURE__ */ jsx58(Tabs, { current, tabs }),
+      current === "" && /* @__PURE__ */ jsx58(Summary, { node: node2 }),
+      current === "vms" && /* @__PURE__ */ jsx58(NodeVms, { name: node2.name }),
+      current === "disks" && /* @__PURE__ */ jsx58(Disks, { name: node2.name }),
+      current === "checks" && /* @__PURE__ */ jsx58(Checks, { name: node2.name }),
+      current === "firewall" && /* @__PURE__ */ jsx58(FirewallTab, { id: `node/${node2.name}` }),
+      current === "network" && /* @__PURE__ */ jsx58(NodeNetwork, { name: node2.name }),
+      current === "events" && /* @__PURE__ */ jsx58(HaEvents, { subject: node2.name })
     ] }) })
   ] });
 }
@@ -5388,7 +5463,7 @@ import { Download, SearchX } from "./lib-lucide-a0a83696.js";
 
 // src/screens/reference/schema.tsx
 import { useState as useState17 } from "./lib-preact-3d10af82.js";
-import { jsx as jsx58, jsxs as jsxs52 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx59, jsxs as jsxs53 } from "./lib-preact-3d10af82.js";
 var nameOf = ($ref) => $ref.replace(/.*\//, "");
 function typeOf(schema) {
   const { $ref, items, additionalProperties: values, anyOf = schema.oneOf } = schema;
@@ -5415,26 +5490,26 @@ function FieldRow({ field: { name, schema, note, description }, all }) {
   const [open2, setOpen] = useState17(false);
   const nested = fieldsOf(schema, all);
   const words2 = schema.$ref && inner(schema, all).enum?.join(" | ");
-  return /* @__PURE__ */ jsxs52("li", { children: [
-    /* @__PURE__ */ jsx58("code", { class: "name", children: name }),
+  return /* @__PURE__ */ jsxs53("li", { children: [
+    /* @__PURE__ */ jsx59("code", { class: "name", children: name }),
     " ",
-    /* @__PURE__ */ jsx58("span", { class: "muted", children: [words2 || typeOf(schema), note].filter(Boolean).join(", ") }),
-    /* @__PURE__ */ jsx58("p", { children: /* @__PURE__ */ jsx58(Prose, { text: description }) }),
-    nested.length > 0 && /* @__PURE__ */ jsxs52("details", { onToggle: (event) => setOpen(event.currentTarget.open), children: [
-      /* @__PURE__ */ jsxs52("summary", { children: [
+    /* @__PURE__ */ jsx59("span", { class: "muted", children: [words2 || typeOf(schema), note].filter(Boolean).join(", ") }),
+    /* @__PURE__ */ jsx59("p", { children: /* @__PURE__ */ jsx59(Prose, { text: description }) }),
+    nested.length > 0 && /* @__PURE__ */ jsxs53("details", { onToggle: (event) => setOpen(event.currentTarget.open), children: [
+      /* @__PURE__ */ jsxs53("summary", { children: [
         "Fields of ",
         name
       ] }),
-      open2 && /* @__PURE__ */ jsx58(Fields2, { fields: nested, all })
+      open2 && /* @__PURE__ */ jsx59(Fields2, { fields: nested, all })
     ] })
   ] });
 }
 function Fields2({ fields, all }) {
-  return /* @__PURE__ */ jsx58("ul", { class: "schema", children: fields.map((field) => /* @__PURE__ */ jsx58(FieldRow, { field, all }, field.name)) });
+  return /* @__PURE__ */ jsx59("ul", { class: "schema", children: fields.map((field) => /* @__PURE__ */ jsx59(FieldRow, { field, all }, field.name)) });
 }
 
 // src/screens/reference/page.tsx
-import { Fragment as Fragment41, jsx as jsx59, jsxs as jsxs53 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment42, jsx as jsx60, jsxs as jsxs54 } from "./lib-preact-3d10af82.js";
 var TONES3 = {
   GET: "info",
   POST: "ok",
@@ -5456,35 +5531,35 @@ function curl({ method, path, operation }) {
 function Body({ title, content, all }) {
   const [first] = Object.values(content);
   const fields = first ? fieldsOf(first["x-event"] ?? first.schema, all) : [];
-  return /* @__PURE__ */ jsxs53("div", { class: "stack tight", children: [
-    /* @__PURE__ */ jsxs53("h3", { children: [
+  return /* @__PURE__ */ jsxs54("div", { class: "stack tight", children: [
+    /* @__PURE__ */ jsxs54("h3", { children: [
       title,
       " ",
-      /* @__PURE__ */ jsx59("span", { class: "muted mono", children: Object.keys(content).join(", ") })
+      /* @__PURE__ */ jsx60("span", { class: "muted mono", children: Object.keys(content).join(", ") })
     ] }),
-    fields.length > 0 && /* @__PURE__ */ jsx59(Fields2, { fields, all })
+    fields.length > 0 && /* @__PURE__ */ jsx60(Fields2, { fields, all })
   ] });
 }
 function Details3({ route, all }) {
   const { description, parameters, requestBody, responses, ...operation } = route.operation;
-  return /* @__PURE__ */ jsxs53(Fragment41, { children: [
-    /* @__PURE__ */ jsxs53("div", { children: [
-      /* @__PURE__ */ jsx59("p", { children: /* @__PURE__ */ jsx59(Prose, { text: description }) }),
-      /* @__PURE__ */ jsxs53("p", { class: "hint", children: [
+  return /* @__PURE__ */ jsxs54(Fragment42, { children: [
+    /* @__PURE__ */ jsxs54("div", { children: [
+      /* @__PURE__ */ jsx60("p", { children: /* @__PURE__ */ jsx60(Prose, { text: description }) }),
+      /* @__PURE__ */ jsxs54("p", { class: "hint", children: [
         "Role: ",
         operation["x-role"],
         " \xB7 gRPC call: ",
-        /* @__PURE__ */ jsx59("code", { children: operation["x-call"] })
+        /* @__PURE__ */ jsx60("code", { children: operation["x-call"] })
       ] })
     ] }),
-    !operation["x-websocket"] && /* @__PURE__ */ jsx59(CodeBlock, { text: curl(route), copyLabel: "Copy example" }),
-    parameters.length > 0 && /* @__PURE__ */ jsxs53("div", { class: "stack tight", children: [
-      /* @__PURE__ */ jsx59("h3", { children: "Parameters" }),
-      /* @__PURE__ */ jsx59(Fields2, { fields: parameters.map((it) => ({ ...it, note: `in the ${it.in}` })), all })
+    !operation["x-websocket"] && /* @__PURE__ */ jsx60(CodeBlock, { text: curl(route), copyLabel: "Copy example" }),
+    parameters.length > 0 && /* @__PURE__ */ jsxs54("div", { class: "stack tight", children: [
+      /* @__PURE__ */ jsx60("h3", { children: "Parameters" }),
+      /* @__PURE__ */ jsx60(Fields2, { fields: parameters.map((it) => ({ ...it, note: `in the ${it.in}` })), all })
     ] }),
-    requestBody && /* @__PURE__ */ jsx59(Body, { title: "Request", content: requestBody.content, all }),
+    requestBody && /* @__PURE__ */ jsx60(Body, { title: "Request", content: requestBody.content, all }),
     Object.entries(responses).map(
-      ([status, { content }]) => content && /* @__PURE__ */ jsx59(Body, { title: `Answer ${status}`, content, all }, status)
+      ([status, { content }]) => content && /* @__PURE__ */ jsx60(Body, { title: `Answer ${status}`, content, all }, status)
     )
   ] });
 }
@@ -5499,51 +5574,51 @@ function Sections({ file }) {
     })
   ).filter(({ method, path, operation: it }) => matches2(method, path, it.summary, it["x-call"], ...it.tags));
   const documents = Object.keys(all).filter((name) => /.Document$/.test(name) && matches2(name));
-  if (routes.length + documents.length === 0) return /* @__PURE__ */ jsx59(Empty, { icon: SearchX, title: "No route matches" });
-  return /* @__PURE__ */ jsxs53(Fragment41, { children: [
+  if (routes.length + documents.length === 0) return /* @__PURE__ */ jsx60(Empty, { icon: SearchX, title: "No route matches" });
+  return /* @__PURE__ */ jsxs54(Fragment42, { children: [
     file.tags.map(({ name }) => {
       const own = routes.filter((route) => route.operation.tags.includes(name));
-      return own.length > 0 && /* @__PURE__ */ jsx59(Card, { title: name, flush: true, children: own.map((route) => /* @__PURE__ */ jsx59(
+      return own.length > 0 && /* @__PURE__ */ jsx60(Card, { title: name, flush: true, children: own.map((route) => /* @__PURE__ */ jsx60(
         Fold,
         {
-          summary: /* @__PURE__ */ jsxs53(Fragment41, { children: [
-            /* @__PURE__ */ jsx59(Badge, { tone: TONES3[route.method], children: route.operation["x-websocket"] ? "WS" : route.method }),
-            /* @__PURE__ */ jsx59("code", { class: "grow name", children: route.path }),
-            /* @__PURE__ */ jsx59("span", { class: "grow muted wide-only", children: route.operation.summary })
+          summary: /* @__PURE__ */ jsxs54(Fragment42, { children: [
+            /* @__PURE__ */ jsx60(Badge, { tone: TONES3[route.method], children: route.operation["x-websocket"] ? "WS" : route.method }),
+            /* @__PURE__ */ jsx60("code", { class: "grow name", children: route.path }),
+            /* @__PURE__ */ jsx60("span", { class: "grow muted wide-only", children: route.operation.summary })
           ] }),
-          children: () => /* @__PURE__ */ jsx59(Details3, { route, all })
+          children: () => /* @__PURE__ */ jsx60(Details3, { route, all })
         },
         route.method + route.path
       )) }, name);
     }),
-    documents.length > 0 && /* @__PURE__ */ jsx59(Card, { title: "Document schemas", flush: true, children: documents.map((name) => /* @__PURE__ */ jsx59(Fold, { summary: /* @__PURE__ */ jsx59("code", { class: "name", children: name }), children: () => /* @__PURE__ */ jsxs53(Fragment41, { children: [
-      /* @__PURE__ */ jsx59("p", { children: /* @__PURE__ */ jsx59(Prose, { text: capitalize(all[name]?.description ?? "") }) }),
-      /* @__PURE__ */ jsx59(Fields2, { fields: fieldsOf(all[name] ?? {}, all), all })
+    documents.length > 0 && /* @__PURE__ */ jsx60(Card, { title: "Document schemas", flush: true, children: documents.map((name) => /* @__PURE__ */ jsx60(Fold, { summary: /* @__PURE__ */ jsx60("code", { class: "name", children: name }), children: () => /* @__PURE__ */ jsxs54(Fragment42, { children: [
+      /* @__PURE__ */ jsx60("p", { children: /* @__PURE__ */ jsx60(Prose, { text: capitalize(all[name]?.description ?? "") }) }),
+      /* @__PURE__ */ jsx60(Fields2, { fields: fieldsOf(all[name] ?? {}, all), all })
     ] }) }, name)) })
   ] });
 }
 function ReferencePage() {
   const resource = useResource("/openapi.json");
-  return /* @__PURE__ */ jsxs53(Fragment41, { children: [
-    /* @__PURE__ */ jsx59(
+  return /* @__PURE__ */ jsxs54(Fragment42, { children: [
+    /* @__PURE__ */ jsx60(
       PageHeader,
       {
         title: "API reference",
-        description: /* @__PURE__ */ jsxs53(Fragment41, { children: [
+        description: /* @__PURE__ */ jsxs54(Fragment42, { children: [
           "The REST API at ",
-          /* @__PURE__ */ jsx59("code", { children: location.origin + API }),
+          /* @__PURE__ */ jsx60("code", { children: location.origin + API }),
           ". Send a ",
-          /* @__PURE__ */ jsx59("a", { href: "/account", children: "token" }),
+          /* @__PURE__ */ jsx60("a", { href: "/account", children: "token" }),
           " as",
           " ",
-          /* @__PURE__ */ jsx59("code", { children: "Authorization: Bearer SECRET" }),
+          /* @__PURE__ */ jsx60("code", { children: "Authorization: Bearer SECRET" }),
           "."
         ] }),
-        children: /* @__PURE__ */ jsx59(Button, { icon: Download, href: `${API}/openapi.json`, children: "openapi.json" })
+        children: /* @__PURE__ */ jsx60(Button, { icon: Download, href: `${API}/openapi.json`, children: "openapi.json" })
       }
     ),
-    /* @__PURE__ */ jsx59("div", { class: "row", children: /* @__PURE__ */ jsx59(SearchBox, { label: "Filter routes", value: query("q"), onChange: (text) => setQuery("q", text) }) }),
-    /* @__PURE__ */ jsx59(Loaded, { from: resource, children: (file) => /* @__PURE__ */ jsx59(Sections, { file }) })
+    /* @__PURE__ */ jsx60("div", { class: "row", children: /* @__PURE__ */ jsx60(SearchBox, { label: "Filter routes", value: query("q"), onChange: (text) => setQuery("q", text) }) }),
+    /* @__PURE__ */ jsx60(Loaded, { from: resource, children: (file) => /* @__PURE__ */ jsx60(Sections, { file }) })
   ] });
 }
 
@@ -5552,20 +5627,20 @@ import { GitCompare, KeyRound as KeyRound2, Trash2 as Trash210 } from "./lib-luc
 
 // src/screens/settings/certificates.tsx
 import { Ban, CircleCheck as CircleCheck2, Download as Download2, RefreshCw as RefreshCw2, RotateCcwKey } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment42, jsx as jsx60, jsxs as jsxs54 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment43, jsx as jsx61, jsxs as jsxs55 } from "./lib-preact-3d10af82.js";
 var SOURCES = { cluster: "The cluster's CA", file: "A file", acme: "ACME" };
 var LISTENERS = [
-  { title: "Node", cell: (it) => /* @__PURE__ */ jsx60("span", { class: "name", children: it.node }) },
+  { title: "Node", cell: (it) => /* @__PURE__ */ jsx61("span", { class: "name", children: it.node }) },
   {
     title: "State",
-    cell: ({ state, problems }) => /* @__PURE__ */ jsx60(Status, { state, tone: problems.length > 0 ? "warn" : state === "listening" ? "ok" : void 0 })
+    cell: ({ state, problems }) => /* @__PURE__ */ jsx61(Status, { state, tone: problems.length > 0 ? "warn" : state === "listening" ? "ok" : void 0 })
   },
   {
     title: "Address",
     wrap: true,
-    cell: ({ url: url2, problems }) => /* @__PURE__ */ jsxs54(Fragment42, { children: [
-      url2.startsWith("https://") && /* @__PURE__ */ jsx60("a", { href: url2, children: url2 }),
-      /* @__PURE__ */ jsx60("div", { class: "hint error", children: problems.join("; ") })
+    cell: ({ url: url2, problems }) => /* @__PURE__ */ jsxs55(Fragment43, { children: [
+      url2.startsWith("https://") && /* @__PURE__ */ jsx61("a", { href: url2, children: url2 }),
+      /* @__PURE__ */ jsx61("div", { class: "hint error", children: problems.join("; ") })
     ] })
   },
   { title: "Source", wideOnly: true, cell: ({ certificate }) => SOURCES[certificate?.source ?? ""] ?? "\u2013" },
@@ -5574,7 +5649,7 @@ var LISTENERS = [
     title: "Expires",
     right: true,
     wideOnly: true,
-    cell: ({ certificate }) => certificate && /* @__PURE__ */ jsx60(Time, { unixMs: 1e3 * certificate.expires_unix_s })
+    cell: ({ certificate }) => certificate && /* @__PURE__ */ jsx61(Time, { unixMs: 1e3 * certificate.expires_unix_s })
   }
 ];
 var renew = (node) => action({
@@ -5603,19 +5678,19 @@ var certificateActions = ({ kind, name, serial, state }) => kind === "node" && [
 ];
 var TONES4 = { valid: "ok", expiring: "warn", future: "warn", expired: "danger" };
 var CERTIFICATES = [
-  { title: "Name", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx60("span", { class: "name", children: it.name }) },
+  { title: "Name", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx61("span", { class: "name", children: it.name }) },
   { title: "Kind", sort: (it) => it.kind, cell: ({ kind }) => kind === "ca" ? "CA" : capitalize(kind) },
   {
     title: "State",
-    cell: ({ state, trouble }) => /* @__PURE__ */ jsx60("span", { title: trouble, children: /* @__PURE__ */ jsx60(Status, { state, tone: trouble ? "warn" : TONES4[state] }) })
+    cell: ({ state, trouble }) => /* @__PURE__ */ jsx61("span", { title: trouble, children: /* @__PURE__ */ jsx61(Status, { state, tone: trouble ? "warn" : TONES4[state] }) })
   },
-  { title: "Serial number", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx60("span", { class: "mono muted", children: it.serial }) },
+  { title: "Serial number", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx61("span", { class: "mono muted", children: it.serial }) },
   {
     title: "Expires",
     right: true,
     wideOnly: true,
     sort: (it) => it.expires_unix_s,
-    cell: (it) => /* @__PURE__ */ jsx60(Time, { unixMs: 1e3 * it.expires_unix_s })
+    cell: (it) => /* @__PURE__ */ jsx61(Time, { unixMs: 1e3 * it.expires_unix_s })
   },
   actionColumn((it) => `${it.kind} ${it.name}`, certificateActions)
 ];
@@ -5661,28 +5736,28 @@ function Certificates() {
   const ca = useResource("/cluster/ca", { everyMs: 5e3 });
   const listed = can("Membership.ListCertificates");
   const certificates = useResource(listed && "/cluster/certificates", options3);
-  return /* @__PURE__ */ jsxs54(Fragment42, { children: [
-    /* @__PURE__ */ jsx60(Card, { title: "HTTPS", description: "Each node's address and certificate are set in its node-agent.toml.", flush: true, children: /* @__PURE__ */ jsx60(Loaded, { from: listeners, children: (list) => /* @__PURE__ */ jsx60(Table, { label: "HTTPS", rows: list.listeners, columns: LISTENERS, rowKey: (it) => it.node }) }) }),
-    /* @__PURE__ */ jsx60(Card, { title: "Certificate authority", actions: ca.data && /* @__PURE__ */ jsx60(ActionBar, { actions: caActions(ca.data) }), children: /* @__PURE__ */ jsx60(Loaded, { from: ca, children: ({ phase, fingerprint, expires_unix_s, waiting_for }) => /* @__PURE__ */ jsxs54(Fragment42, { children: [
-      phase !== "stable" && /* @__PURE__ */ jsx60(Notice, { title: `A rotation is in the phase ${phase}`, children: phase === "renewed" ? "Renew each client with clusterctl context renew, then finish the rotation." : waiting_for.length > 0 && `Waiting for ${waiting_for.join("; ")}.` }),
-      /* @__PURE__ */ jsx60(
+  return /* @__PURE__ */ jsxs55(Fragment43, { children: [
+    /* @__PURE__ */ jsx61(Card, { title: "HTTPS", description: "Each node's address and certificate are set in its node-agent.toml.", flush: true, children: /* @__PURE__ */ jsx61(Loaded, { from: listeners, children: (list) => /* @__PURE__ */ jsx61(Table, { label: "HTTPS", rows: list.listeners, columns: LISTENERS, rowKey: (it) => it.node }) }) }),
+    /* @__PURE__ */ jsx61(Card, { title: "Certificate authority", actions: ca.data && /* @__PURE__ */ jsx61(ActionBar, { actions: caActions(ca.data) }), children: /* @__PURE__ */ jsx61(Loaded, { from: ca, children: ({ phase, fingerprint, expires_unix_s, waiting_for }) => /* @__PURE__ */ jsxs55(Fragment43, { children: [
+      phase !== "stable" && /* @__PURE__ */ jsx61(Notice, { title: `A rotation is in the phase ${phase}`, children: phase === "renewed" ? "Renew each client with clusterctl context renew, then finish the rotation." : waiting_for.length > 0 && `Waiting for ${waiting_for.join("; ")}.` }),
+      /* @__PURE__ */ jsx61(
         Facts,
         {
           items: [
-            ["SHA-256", /* @__PURE__ */ jsx60("span", { class: "mono", children: fingerprint })],
+            ["SHA-256", /* @__PURE__ */ jsx61("span", { class: "mono", children: fingerprint })],
             ["Expires", dateTime(1e3 * expires_unix_s)]
           ]
         }
       )
     ] }) }) }),
-    listed && /* @__PURE__ */ jsx60(
+    listed && /* @__PURE__ */ jsx61(
       Card,
       {
         title: "Certificates of nodes and clients",
         description: "Nodes renew theirs automatically.",
         flush: true,
-        actions: /* @__PURE__ */ jsx60(ActionBar, { actions: [renew()] }),
-        children: /* @__PURE__ */ jsx60(Loaded, { from: certificates, children: (list) => /* @__PURE__ */ jsx60(Table, { label: "Certificates", rows: list.certificates, columns: CERTIFICATES, rowKey: (it) => it.serial }) })
+        actions: /* @__PURE__ */ jsx61(ActionBar, { actions: [renew()] }),
+        children: /* @__PURE__ */ jsx61(Loaded, { from: certificates, children: (list) => /* @__PURE__ */ jsx61(Table, { label: "Certificates", rows: list.certificates, columns: CERTIFICATES, rowKey: (it) => it.serial }) })
       }
     )
   ] });
@@ -5690,7 +5765,7 @@ function Certificates() {
 
 // src/screens/settings/general.tsx
 import { Pencil as Pencil7 } from "./lib-lucide-a0a83696.js";
-import { jsx as jsx61, jsxs as jsxs55 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx62, jsxs as jsxs56 } from "./lib-preact-3d10af82.js";
 var CLUSTER = "cluster.toml";
 var BALANCING = /balance/;
 var CONCURRENCY = /(migrations|starts)$/;
@@ -5709,25 +5784,25 @@ var LABELS = {
 var textOf = (value) => typeof value === "boolean" ? value ? "On" : "Off" : String(value);
 var defaultOf = ({ default: value, description = "" }) => value === void 0 ? capitalize(/Default: (.*)\.$/.exec(description)?.[1] ?? "") : textOf(value);
 function SettingField({ setting: { label, schema }, ...bound }) {
-  const shared = { label, hint: /* @__PURE__ */ jsx61(Prose, { text: schema.description }), ...bound };
+  const shared = { label, hint: /* @__PURE__ */ jsx62(Prose, { text: schema.description }), ...bound };
   const fallback = `Default (${defaultOf(schema)})`;
   const choices = schema.type === "boolean" ? [true, false].map((it) => ({ value: String(it), label: textOf(it) })) : schema.enum;
-  return choices ? /* @__PURE__ */ jsx61(SelectField, { ...shared, options: [{ value: "", label: fallback }, ...choices] }) : /* @__PURE__ */ jsx61(TextField, { ...shared, placeholder: fallback, pattern: schema.type === "integer" ? "\\d+" : void 0 });
+  return choices ? /* @__PURE__ */ jsx62(SelectField, { ...shared, options: [{ value: "", label: fallback }, ...choices] }) : /* @__PURE__ */ jsx62(TextField, { ...shared, placeholder: fallback, pattern: schema.type === "integer" ? "\\d+" : void 0 });
 }
 function change(setting) {
-  const { table, key, schema, value } = setting;
+  const { table, key: key2, schema, value } = setting;
   const parsed = (text) => {
     if (text && schema.type === "boolean") return text === "true";
     return /^\d+$/.test(text) && schema.type !== "string" ? Number(text) : text;
   };
-  const patch = (text) => ({ [table]: changedKeys({ [key]: value }, { [key]: parsed(text.trim()) }) });
+  const patch = (text) => ({ [table]: changedKeys({ [key2]: value }, { [key2]: parsed(text.trim()) }) });
   return action({
-    label: `Change ${table}.${key}`,
+    label: `Change ${table}.${key2}`,
     submit: "Save",
     icon: Pencil7,
     needs: "admin",
     initial: { text: String(value ?? "") },
-    form: (form) => /* @__PURE__ */ jsx61(SettingField, { setting, ...form.bind("text") }),
+    form: (form) => /* @__PURE__ */ jsx62(SettingField, { setting, ...form.bind("text") }),
     valid: ({ text }) => text.trim() !== String(value ?? ""),
     command: ({ text }) => configSet(CLUSTER, patch(text)),
     run: ({ text }) => api.patch(`/documents/${CLUSTER}`, patch(text))
@@ -5735,32 +5810,32 @@ function change(setting) {
 }
 function Row({ setting }) {
   const { label, schema, value } = setting;
-  return /* @__PURE__ */ jsxs55("li", { children: [
-    /* @__PURE__ */ jsxs55("div", { class: "grow", children: [
-      /* @__PURE__ */ jsx61("span", { class: "name", children: label }),
-      /* @__PURE__ */ jsx61("p", { class: "hint", children: /* @__PURE__ */ jsx61(Prose, { text: schema.description?.split(/(?<=\.) (?=[A-Z`\d])/)[0] }) })
+  return /* @__PURE__ */ jsxs56("li", { children: [
+    /* @__PURE__ */ jsxs56("div", { class: "grow", children: [
+      /* @__PURE__ */ jsx62("span", { class: "name", children: label }),
+      /* @__PURE__ */ jsx62("p", { class: "hint", children: /* @__PURE__ */ jsx62(Prose, { text: schema.description?.split(/(?<=\.) (?=[A-Z`\d])/)[0] }) })
     ] }),
-    /* @__PURE__ */ jsxs55("div", { class: "row setting-value", children: [
-      value === void 0 ? /* @__PURE__ */ jsx61("span", { class: "muted", title: "The default", children: defaultOf(schema) }) : /* @__PURE__ */ jsx61(Badge, { tone: "info", title: `The default is ${defaultOf(schema)}`, children: textOf(value) }),
-      /* @__PURE__ */ jsx61(ActionButton, { iconOnly: true, small: true, variant: "ghost", action: change(setting) })
+    /* @__PURE__ */ jsxs56("div", { class: "row setting-value", children: [
+      value === void 0 ? /* @__PURE__ */ jsx62("span", { class: "muted", title: "The default", children: defaultOf(schema) }) : /* @__PURE__ */ jsx62(Badge, { tone: "info", title: `The default is ${defaultOf(schema)}`, children: textOf(value) }),
+      /* @__PURE__ */ jsx62(ActionButton, { iconOnly: true, small: true, variant: "ghost", action: change(setting) })
     ] })
   ] });
 }
 function Tables({ schema, document: document2 }) {
   const card = (title, table, has = () => true) => {
     const values = document2.value?.[table] ?? {};
-    return /* @__PURE__ */ jsx61(Card, { title, flush: true, children: /* @__PURE__ */ jsx61("ul", { class: "list", children: Object.entries(schema.properties?.[table]?.properties ?? {}).filter(([key]) => has(key)).map(([key, schema2]) => {
-      const label = LABELS[`${table}.${key}`] ?? capitalize(key.replaceAll("_", " "));
-      return /* @__PURE__ */ jsx61(Row, { setting: { table, key, label, schema: schema2, value: values[key] } }, key);
+    return /* @__PURE__ */ jsx62(Card, { title, flush: true, children: /* @__PURE__ */ jsx62("ul", { class: "list", children: Object.entries(schema.properties?.[table]?.properties ?? {}).filter(([key2]) => has(key2)).map(([key2, schema2]) => {
+      const label = LABELS[`${table}.${key2}`] ?? capitalize(key2.replaceAll("_", " "));
+      return /* @__PURE__ */ jsx62(Row, { setting: { table, key: key2, label, schema: schema2, value: values[key2] } }, key2);
     }) }) });
   };
-  return /* @__PURE__ */ jsxs55("div", { class: "grid", children: [
-    /* @__PURE__ */ jsxs55("div", { class: "stack", children: [
-      card("Failover", "ha", (key) => !BALANCING.test(key) && !CONCURRENCY.test(key)),
-      card("Load balancing", "ha", (key) => BALANCING.test(key)),
-      card("Concurrency", "ha", (key) => CONCURRENCY.test(key))
+  return /* @__PURE__ */ jsxs56("div", { class: "grid", children: [
+    /* @__PURE__ */ jsxs56("div", { class: "stack", children: [
+      card("Failover", "ha", (key2) => !BALANCING.test(key2) && !CONCURRENCY.test(key2)),
+      card("Load balancing", "ha", (key2) => BALANCING.test(key2)),
+      card("Concurrency", "ha", (key2) => CONCURRENCY.test(key2))
     ] }),
-    /* @__PURE__ */ jsxs55("div", { class: "stack", children: [
+    /* @__PURE__ */ jsxs56("div", { class: "stack", children: [
       card("Live migration", "migration"),
       card("Memory", "memory"),
       card("History", "history"),
@@ -5771,7 +5846,7 @@ function Tables({ schema, document: document2 }) {
 function General() {
   const schema = useResource("/schemas/cluster");
   const document2 = useDocument(CLUSTER);
-  return /* @__PURE__ */ jsx61(Loaded, { from: schema, children: (schema2) => /* @__PURE__ */ jsx61(Loaded, { from: document2, children: (document3) => /* @__PURE__ */ jsx61(Tables, { schema: schema2, document: document3 }) }) });
+  return /* @__PURE__ */ jsx62(Loaded, { from: schema, children: (schema2) => /* @__PURE__ */ jsx62(Loaded, { from: document2, children: (document3) => /* @__PURE__ */ jsx62(Tables, { schema: schema2, document: document3 }) }) });
 }
 
 // src/screens/settings/notifications.tsx
@@ -5779,7 +5854,7 @@ import { Bell, Send } from "./lib-lucide-a0a83696.js";
 
 // src/screens/settings/targets.tsx
 import { Mail, Pencil as Pencil8, Trash2 as Trash29, Webhook } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment43, jsx as jsx62, jsxs as jsxs56 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment44, jsx as jsx63, jsxs as jsxs57 } from "./lib-preact-3d10af82.js";
 var EVENTS2 = ["fencing", "task-failed", "degraded"];
 function TargetFields(props) {
   const { form } = props;
@@ -5789,10 +5864,10 @@ function TargetFields(props) {
     placeholder: props.hasSecret ? "Unchanged" : "None",
     ...form.bind("password")
   };
-  return /* @__PURE__ */ jsxs56(Fragment43, { children: [
-    props.taken && /* @__PURE__ */ jsx62(NameField, { taken: props.taken, ...form.bind("name") }),
-    props.kind === "webhooks" ? /* @__PURE__ */ jsxs56(Fragment43, { children: [
-      /* @__PURE__ */ jsx62(
+  return /* @__PURE__ */ jsxs57(Fragment44, { children: [
+    props.taken && /* @__PURE__ */ jsx63(NameField, { taken: props.taken, ...form.bind("name") }),
+    props.kind === "webhooks" ? /* @__PURE__ */ jsxs57(Fragment44, { children: [
+      /* @__PURE__ */ jsx63(
         TextField,
         {
           label: "URL",
@@ -5802,7 +5877,7 @@ function TargetFields(props) {
           ...form.bind("url")
         }
       ),
-      /* @__PURE__ */ jsx62(
+      /* @__PURE__ */ jsx63(
         TextField,
         {
           label: "Secret",
@@ -5810,9 +5885,9 @@ function TargetFields(props) {
           ...secret
         }
       )
-    ] }) : /* @__PURE__ */ jsxs56("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx62(TextField, { label: "SMTP server", required: true, placeholder: "mail.example.org", ...form.bind("server") }),
-      /* @__PURE__ */ jsx62(
+    ] }) : /* @__PURE__ */ jsxs57("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx63(TextField, { label: "SMTP server", required: true, placeholder: "mail.example.org", ...form.bind("server") }),
+      /* @__PURE__ */ jsx63(
         SelectField,
         {
           label: "Encryption",
@@ -5824,12 +5899,12 @@ function TargetFields(props) {
           ...form.bind("security")
         }
       ),
-      /* @__PURE__ */ jsx62(TextField, { label: "Sender", required: true, type: "email", ...form.bind("from") }),
-      /* @__PURE__ */ jsx62(TextField, { label: "Recipients", required: true, placeholder: "Separated by commas", ...form.bind("to") }),
-      /* @__PURE__ */ jsx62(TextField, { label: "SMTP user", placeholder: "The sender", ...form.bind("user") }),
-      /* @__PURE__ */ jsx62(TextField, { label: "SMTP password", ...secret })
+      /* @__PURE__ */ jsx63(TextField, { label: "Sender", required: true, type: "email", ...form.bind("from") }),
+      /* @__PURE__ */ jsx63(TextField, { label: "Recipients", required: true, placeholder: "Separated by commas", ...form.bind("to") }),
+      /* @__PURE__ */ jsx63(TextField, { label: "SMTP user", placeholder: "The sender", ...form.bind("user") }),
+      /* @__PURE__ */ jsx63(TextField, { label: "SMTP password", ...secret })
     ] }),
-    /* @__PURE__ */ jsx62(PickField, { label: "Events to report", options: EVENTS2, ...form.bind("events") })
+    /* @__PURE__ */ jsx63(PickField, { label: "Events to report", options: EVENTS2, ...form.bind("events") })
   ] });
 }
 var targetsIn = (document2) => document2.value?.notifications ?? {};
@@ -5837,12 +5912,12 @@ function setTarget(document2, kind, name) {
   const targets = targetsIn(document2);
   const stored2 = { security: "starttls", events: EVENTS2, ...targets[kind]?.[name ?? ""] };
   const taken = name ? void 0 : Object.keys({ ...targets.webhooks, ...targets.mail });
-  const secretOf2 = (values) => stored2.secret ?? `notify-${values.name}`;
+  const secretOf3 = (values) => stored2.secret ?? `notify-${values.name}`;
   const patchOf2 = (values) => {
     const { url: url3, server: server2, security: security2, from: from2, to: to2, user: user3, events: events3 } = values;
     const keys = changedKeys(stored2, {
       ...kind === "webhooks" ? { url: url3.trim() } : { server: server2, security: security2, from: from2, to: listOf(to2), user: user3 },
-      secret: values.password ? secretOf2(values) : stored2.secret,
+      secret: values.password ? secretOf3(values) : stored2.secret,
       events: events3
     });
     return { notifications: { [kind]: { [values.name || "NAME"]: keys } } };
@@ -5855,13 +5930,13 @@ function setTarget(document2, kind, name) {
     icon: name ? Pencil8 : kind === "webhooks" ? Webhook : Mail,
     needs: "admin",
     initial: { name: name ?? "", url: url2, server, security, from, to: to.join(", "), user: user2, password: "", events: events2 },
-    form: (form) => /* @__PURE__ */ jsx62(TargetFields, { kind, form, taken, hasSecret: !!stored2.secret }),
+    form: (form) => /* @__PURE__ */ jsx63(TargetFields, { kind, form, taken, hasSecret: !!stored2.secret }),
     valid: (values) => values.events.length > 0 && !taken?.includes(values.name),
-    command: (values) => withSecret(!!values.password && secretOf2(values), configSet(CLUSTER, patchOf2(values))),
+    command: (values) => withSecret(!!values.password && secretOf3(values), configSet(CLUSTER, patchOf2(values))),
     run: async (values) => {
       const target = (it) => targetsIn(it)[kind]?.[values.name];
       await patchEntry(document2, `The target ${values.name}`, target, patchOf2(values));
-      if (values.password) await storeSecret(secretOf2(values), values.password);
+      if (values.password) await storeSecret(secretOf3(values), values.password);
     }
   });
 }
@@ -5879,7 +5954,7 @@ function deleteTarget(kind, name) {
 }
 
 // src/screens/settings/notifications.tsx
-import { Fragment as Fragment44, jsx as jsx63, jsxs as jsxs57 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment45, jsx as jsx64, jsxs as jsxs58 } from "./lib-preact-3d10af82.js";
 function targetActions(document2, { name, kind }) {
   const table = kind === "mail" ? "mail" : "webhooks";
   return [
@@ -5903,52 +5978,52 @@ var DELIVERIES = [
     title: "Message",
     wrap: true,
     width: "50%",
-    cell: (it) => /* @__PURE__ */ jsxs57(Fragment44, { children: [
+    cell: (it) => /* @__PURE__ */ jsxs58(Fragment45, { children: [
       it.title,
-      /* @__PURE__ */ jsx63("div", { class: "hint error", children: it.state !== "sent" && it.error })
+      /* @__PURE__ */ jsx64("div", { class: "hint error", children: it.state !== "sent" && it.error })
     ] })
   },
-  { title: "State", cell: ({ state }) => /* @__PURE__ */ jsx63(Status, { state, tone: state === "sent" ? "ok" : void 0 }) },
+  { title: "State", cell: ({ state }) => /* @__PURE__ */ jsx64(Status, { state, tone: state === "sent" ? "ok" : void 0 }) },
   { title: "Target", wideOnly: true, cell: (it) => it.target },
   { title: "From", wideOnly: true, cell: (it) => it.node },
   { title: "Attempts", right: true, wideOnly: true, cell: (it) => it.attempts },
-  { title: "Time", right: true, wideOnly: true, cell: (it) => /* @__PURE__ */ jsx63(Time, { unixMs: it.at_unix_ms }) }
+  { title: "Time", right: true, wideOnly: true, cell: (it) => /* @__PURE__ */ jsx64(Time, { unixMs: it.at_unix_ms }) }
 ];
 function Notifications() {
   const resource = useResource("/notifications", { everyMs: 1e4 });
   const document2 = useDocument(CLUSTER).data;
   const deliveries = resource.data?.deliveries ?? [];
   const columns5 = [
-    { title: "Name", cell: (it) => /* @__PURE__ */ jsx63("span", { class: "name", children: it.name }) },
+    { title: "Name", cell: (it) => /* @__PURE__ */ jsx64("span", { class: "name", children: it.name }) },
     { title: "Type", wideOnly: true, cell: (it) => capitalize(it.kind) },
     { title: "Destination", wrap: true, cell: (it) => it.destination },
-    { title: "Events", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx63(Tags, { tags: it.events }) },
+    { title: "Events", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx64(Tags, { tags: it.events }) },
     actionColumn(
       (it) => it.name,
       (it) => targetActions(document2, it)
     )
   ];
-  return /* @__PURE__ */ jsxs57(Fragment44, { children: [
-    /* @__PURE__ */ jsx63(
+  return /* @__PURE__ */ jsxs58(Fragment45, { children: [
+    /* @__PURE__ */ jsx64(
       Card,
       {
         title: "Targets",
         description: "Where fencing, failed tasks and a degraded state are reported.",
         flush: true,
-        actions: document2 && /* @__PURE__ */ jsx63(ActionBar, { actions: [setTarget(document2, "webhooks"), setTarget(document2, "mail")] }),
-        children: /* @__PURE__ */ jsx63(Loaded, { from: resource, children: ({ targets }) => /* @__PURE__ */ jsx63(
+        actions: document2 && /* @__PURE__ */ jsx64(ActionBar, { actions: [setTarget(document2, "webhooks"), setTarget(document2, "mail")] }),
+        children: /* @__PURE__ */ jsx64(Loaded, { from: resource, children: ({ targets }) => /* @__PURE__ */ jsx64(
           Table,
           {
             label: "Targets",
             rows: targets,
             columns: columns5,
             rowKey: (it) => it.name,
-            empty: /* @__PURE__ */ jsx63(Empty, { icon: Bell, title: "Nobody is notified", children: "Add a webhook or mail recipients, to hear of a failure when it happens." })
+            empty: /* @__PURE__ */ jsx64(Empty, { icon: Bell, title: "Nobody is notified", children: "Add a webhook or mail recipients, to hear of a failure when it happens." })
           }
         ) })
       }
     ),
-    deliveries.length > 0 && /* @__PURE__ */ jsx63(Card, { title: "Recent deliveries", flush: true, children: /* @__PURE__ */ jsx63(
+    deliveries.length > 0 && /* @__PURE__ */ jsx64(Card, { title: "Recent deliveries", flush: true, children: /* @__PURE__ */ jsx64(
       Table,
       {
         label: "Recent deliveries",
@@ -5960,18 +6035,151 @@ function Notifications() {
   ] });
 }
 
+// src/screens/settings/updates.tsx
+import { CircleArrowUp, RefreshCw as RefreshCw3, X as X4 } from "./lib-lucide-a0a83696.js";
+import { useState as useState18 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment46, jsx as jsx65, jsxs as jsxs59 } from "./lib-preact-3d10af82.js";
+var POLL_MS2 = 2e3;
+var REBOOTS = [
+  { value: "if-needed", label: "If needed" },
+  { value: "always", label: "Always" },
+  { value: "never", label: "Never, and do not drain" }
+];
+var rebootOption = (reboot) => reboot !== "if-needed" && ["--reboot", reboot];
+var check2 = (done) => action({
+  label: "Check for updates",
+  submit: "Check",
+  icon: RefreshCw3,
+  needs: "Updates.Check",
+  description: "Refreshes the package lists of all nodes. Nothing is installed.",
+  initial: { reboot: "if-needed" },
+  form: (form) => /* @__PURE__ */ jsx65(SelectField, { label: "Reboot", options: REBOOTS, ...form.bind("reboot") }),
+  command: ({ reboot }) => clusterctl("cluster", "update", "--dry-run", rebootOption(reboot)),
+  run: ({ reboot }) => api.post("/cluster/update/check", { reboot }),
+  done: (plan, { reboot }) => done({ plan, reboot })
+});
+function start({ plan, reboot }, done) {
+  const vms2 = plan.vms.map((it) => it.vm);
+  const nodes = plan.nodes.filter((it) => it.included).map((it) => it.node);
+  return action({
+    label: "Update the nodes",
+    submit: "Update",
+    icon: CircleArrowUp,
+    needs: "Updates.Start",
+    when: nodes.length > 0 && plan.obstacles.length === 0,
+    description: `Updates ${nodes.join(", ")}, one at a time, and halts at the first failure.`,
+    initial: { stop: false },
+    form: (form) => vms2.length > 0 && /* @__PURE__ */ jsx65(CheckField, { label: `Stop ${vms2.join(", ")}`, required: true, ...form.bind("stop") }),
+    command: () => clusterctl("cluster", "update", "--no-refresh", rebootOption(reboot), vms2.length > 0 && "--stop-vms"),
+    run: () => api.post("/cluster/update", { reboot, stop_vms: vms2 }),
+    done
+  });
+}
+var cancel = (done) => action({
+  label: "Cancel the update",
+  icon: X4,
+  needs: "Updates.Cancel",
+  description: "An installation or a reboot that has begun is completed. A drained node stays drained.",
+  command: () => clusterctl("cluster", "update", "cancel"),
+  run: () => api.post("/cluster/update/cancel"),
+  done
+});
+function Packages({ node: { packages, error } }) {
+  if (packages.length === 0) return /* @__PURE__ */ jsx65(Fragment46, { children: error ? "Unknown" : "None" });
+  return /* @__PURE__ */ jsxs59("details", { children: [
+    /* @__PURE__ */ jsxs59("summary", { children: [
+      packages.length,
+      " pending"
+    ] }),
+    packages.map(({ name, installed, available }) => /* @__PURE__ */ jsxs59("p", { class: "mono", children: [
+      name,
+      " ",
+      installed || "(new)",
+      " \u2192 ",
+      available
+    ] }, name))
+  ] });
+}
+var PENDING = [
+  { title: "Node", cell: (it) => /* @__PURE__ */ jsx65("span", { class: "name", children: it.node }) },
+  { title: "Packages", cell: (it) => /* @__PURE__ */ jsx65(Packages, { node: it }) },
+  { title: "Reboots", cell: (it) => it.reboots ? "Yes" : "No" },
+  { title: "Needs a reboot for", wideOnly: true, cell: (it) => it.reboot_reason || "\u2013" }
+];
+var PROGRESS = [
+  { title: "Node", cell: (it) => /* @__PURE__ */ jsx65("span", { class: "name", children: it.node }) },
+  { title: "Step", cell: (it) => /* @__PURE__ */ jsx65(Status, { state: it.step }) },
+  { title: "Drained", cell: (it) => it.drained ? "Yes" : "No" },
+  { title: "Rebooted", wideOnly: true, cell: (it) => it.rebooted ? "Yes" : "No" }
+];
+function Findings({ tone, title, lines }) {
+  if (lines.length === 0) return null;
+  return /* @__PURE__ */ jsx65(Notice, { tone, title, children: lines.map((line) => /* @__PURE__ */ jsx65("p", { children: /* @__PURE__ */ jsx65(Prose, { text: line }) }, line)) });
+}
+function Pending2({ onStart }) {
+  const [checked, setChecked] = useState18();
+  const plan = checked?.plan;
+  const stops = (plan?.vms ?? []).map(
+    ({ vm, node, effect: effect2, cause }) => effect2 === "stop" ? `${vm} is off while ${node} reboots: ${cause}` : `${vm} restarts on another node: ${cause}`
+  );
+  const actions2 = [check2(setChecked), ...checked ? [start(checked, onStart)] : []];
+  return /* @__PURE__ */ jsxs59(Fragment46, { children: [
+    /* @__PURE__ */ jsx65(Findings, { tone: "danger", title: "The update cannot start", lines: plan?.obstacles ?? [] }),
+    /* @__PURE__ */ jsx65(Findings, { tone: "warn", title: "These VMs would stop", lines: stops }),
+    /* @__PURE__ */ jsx65(Findings, { tone: "warn", title: "Warnings", lines: plan?.warnings ?? [] }),
+    /* @__PURE__ */ jsx65(Card, { title: "Pending updates", flush: true, actions: /* @__PURE__ */ jsx65(ActionBar, { actions: actions2 }), children: /* @__PURE__ */ jsx65(
+      Table,
+      {
+        label: "Pending updates",
+        rows: plan?.nodes ?? [],
+        columns: PENDING,
+        rowKey: (it) => it.node,
+        empty: /* @__PURE__ */ jsx65(Empty, { icon: RefreshCw3, title: "Not checked yet" })
+      }
+    ) })
+  ] });
+}
+function Updates() {
+  const resource = useResource("/cluster/update", { everyMs: POLL_MS2 });
+  return /* @__PURE__ */ jsx65(Loaded, { from: resource, children: (update) => /* @__PURE__ */ jsxs59(Fragment46, { children: [
+    update.state !== "running" && /* @__PURE__ */ jsx65(Pending2, { onStart: resource.reload }, update.started_unix_ms),
+    update.state !== "none" && /* @__PURE__ */ jsxs59(Fragment46, { children: [
+      /* @__PURE__ */ jsxs59(Notice, { tone: toneOf(update.state), title: `Update: ${update.state}`, children: [
+        /* @__PURE__ */ jsxs59("p", { children: [
+          "Started ",
+          /* @__PURE__ */ jsx65(Time, { unixMs: update.started_unix_ms }),
+          " by ",
+          update.user,
+          ".",
+          update.waiting_for && ` Waiting for ${update.waiting_for}.`
+        ] }),
+        update.error && /* @__PURE__ */ jsx65(Prose, { text: capitalize(update.error) })
+      ] }),
+      /* @__PURE__ */ jsx65(
+        Card,
+        {
+          title: "Progress",
+          flush: true,
+          actions: /* @__PURE__ */ jsx65(ActionBar, { actions: update.state === "running" ? [cancel(resource.reload)] : [] }),
+          children: /* @__PURE__ */ jsx65(Table, { label: "Progress", rows: update.nodes, columns: PROGRESS, rowKey: (it) => it.node })
+        }
+      )
+    ] })
+  ] }) });
+}
+
 // src/screens/settings/upgrade.tsx
-import { CircleArrowUp } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment45, jsx as jsx64, jsxs as jsxs58 } from "./lib-preact-3d10af82.js";
+import { CircleArrowUp as CircleArrowUp2 } from "./lib-lucide-a0a83696.js";
+import { Fragment as Fragment47, jsx as jsx66, jsxs as jsxs60 } from "./lib-preact-3d10af82.js";
 var COLUMNS11 = [
-  { title: "Node", cell: (it) => /* @__PURE__ */ jsx64("span", { class: "name", children: it.name }) },
-  { title: "State", cell: (it) => /* @__PURE__ */ jsx64(Status, { state: it.online ? "online" : "offline" }) },
+  { title: "Node", cell: (it) => /* @__PURE__ */ jsx66("span", { class: "name", children: it.name }) },
+  { title: "State", cell: (it) => /* @__PURE__ */ jsx66(Status, { state: it.online ? "online" : "offline" }) },
   { title: "Version", cell: (it) => it.version || "Unknown" },
   { title: "Highest level", right: true, cell: (it) => it.max_level }
 ];
 var finish = ({ level, max_level }) => action({
   label: "Finish the upgrade",
-  icon: CircleArrowUp,
+  icon: CircleArrowUp2,
   needs: "Upgrades.Finish",
   when: level < max_level,
   description: `Raises the feature level from ${level} to ${max_level}. Every node must be online and upgraded.`,
@@ -5981,33 +6189,33 @@ var finish = ({ level, max_level }) => action({
 });
 function Upgrade() {
   const resource = useResource("/cluster/upgrade", { everyMs: 15e3 });
-  return /* @__PURE__ */ jsx64(Loaded, { from: resource, children: (status) => /* @__PURE__ */ jsxs58(Fragment45, { children: [
-    /* @__PURE__ */ jsxs58(
+  return /* @__PURE__ */ jsx66(Loaded, { from: resource, children: (status) => /* @__PURE__ */ jsxs60(Fragment47, { children: [
+    /* @__PURE__ */ jsxs60(
       Notice,
       {
         tone: status.nodes.every((node) => node.max_level === status.level) ? "ok" : "info",
         title: `The cluster is at feature level ${status.level}`,
         children: [
           "Next step: ",
-          /* @__PURE__ */ jsx64(Prose, { text: status.next_step })
+          /* @__PURE__ */ jsx66(Prose, { text: status.next_step })
         ]
       }
     ),
-    /* @__PURE__ */ jsx64(
+    /* @__PURE__ */ jsx66(
       Card,
       {
         title: "Releases",
-        description: "Upgrade one node at a time: drain it, install the new package, and resume it.",
+        description: "The tab Updates installs a new release on one node at a time.",
         flush: true,
-        actions: /* @__PURE__ */ jsx64(ActionBar, { actions: [finish(status)] }),
-        children: /* @__PURE__ */ jsx64(Table, { label: "Releases", rows: status.nodes, columns: COLUMNS11, rowKey: (it) => it.name })
+        actions: /* @__PURE__ */ jsx66(ActionBar, { actions: [finish(status)] }),
+        children: /* @__PURE__ */ jsx66(Table, { label: "Releases", rows: status.nodes, columns: COLUMNS11, rowKey: (it) => it.name })
       }
     )
   ] }) });
 }
 
 // src/screens/settings/page.tsx
-import { Fragment as Fragment46, jsx as jsx65, jsxs as jsxs59 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment48, jsx as jsx67, jsxs as jsxs61 } from "./lib-preact-3d10af82.js";
 var actions = () => [
   editDocument(CLUSTER, { needs: "admin", label: "Edit cluster.toml" }),
   action({
@@ -6018,9 +6226,9 @@ var actions = () => [
     description: "Fence agents, pools, realms and notifications refer to a secret by name. It cannot be read back.",
     confirm: "If a secret has this name already, its value is replaced and lost.",
     initial: { name: "", value: "" },
-    form: (form) => /* @__PURE__ */ jsxs59(Fragment46, { children: [
-      /* @__PURE__ */ jsx65(NameField, { ...form.bind("name") }),
-      /* @__PURE__ */ jsx65(TextField, { label: "Value", required: true, type: "password", autocomplete: "new-password", ...form.bind("value") })
+    form: (form) => /* @__PURE__ */ jsxs61(Fragment48, { children: [
+      /* @__PURE__ */ jsx67(NameField, { ...form.bind("name") }),
+      /* @__PURE__ */ jsx67(TextField, { label: "Value", required: true, type: "password", autocomplete: "new-password", ...form.bind("value") })
     ] }),
     command: ({ name }) => clusterctl("node", "secret", "set", name || "NAME"),
     run: ({ name, value }) => storeSecret(name, value)
@@ -6033,7 +6241,7 @@ var actions = () => [
     description: "Checks that all nodes have identical copies of the configuration.",
     command: () => clusterctl("cluster", "verify"),
     run: () => api.post("/cluster/verify"),
-    result: ({ summary, members }) => /* @__PURE__ */ jsx65(Notice, { tone: members.every(({ outcome }) => outcome === "same") ? "ok" : "warn", title: capitalize(summary), children: members.map(({ node, outcome, detail }) => /* @__PURE__ */ jsxs59("p", { children: [
+    result: ({ summary, members }) => /* @__PURE__ */ jsx67(Notice, { tone: members.every(({ outcome }) => outcome === "same") ? "ok" : "warn", title: capitalize(summary), children: members.map(({ node, outcome, detail }) => /* @__PURE__ */ jsxs61("p", { children: [
       node,
       ": ",
       detail || outcome
@@ -6046,7 +6254,7 @@ var actions = () => [
     needs: "Nodes.DeleteSecret",
     confirm: "Its value is lost for good.",
     initial: { name: "" },
-    form: (form) => /* @__PURE__ */ jsx65(NameField, { ...form.bind("name") }),
+    form: (form) => /* @__PURE__ */ jsx67(NameField, { ...form.bind("name") }),
     command: ({ name }) => clusterctl("node", "secret", "delete", name || "NAME"),
     run: ({ name }) => api.delete(url`/secrets/${name}`)
   })
@@ -6056,27 +6264,28 @@ function SettingsPage({ tab = "" }) {
     { id: "", label: "Cluster", View: General },
     ...can("Notifications.List") ? [{ id: "notifications", label: "Notifications", View: Notifications }] : [],
     { id: "certificates", label: "Certificates", View: Certificates },
+    { id: "updates", label: "Updates", View: Updates },
     { id: "upgrade", label: "Upgrade", View: Upgrade }
   ].map((it) => ({ ...it, href: `/settings${it.id && `/${it.id}`}` }));
   const { id, View } = tabs.find((it) => it.id === tab) ?? { id: "", View: General };
-  return /* @__PURE__ */ jsxs59(Fragment46, { children: [
-    /* @__PURE__ */ jsx65(PageHeader, { title: "Settings", description: "For the whole cluster. Changes take effect at once.", children: /* @__PURE__ */ jsx65(ActionBar, { actions: actions() }) }),
-    /* @__PURE__ */ jsx65(Tabs, { current: id, tabs }),
-    /* @__PURE__ */ jsx65(View, {})
+  return /* @__PURE__ */ jsxs61(Fragment48, { children: [
+    /* @__PURE__ */ jsx67(PageHeader, { title: "Settings", description: "For the whole cluster. Changes take effect at once.", children: /* @__PURE__ */ jsx67(ActionBar, { actions: actions() }) }),
+    /* @__PURE__ */ jsx67(Tabs, { current: id, tabs }),
+    /* @__PURE__ */ jsx67(View, {})
   ] });
 }
 
 // src/screens/storage/create.tsx
 import { Plus as Plus9 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment47, jsx as jsx66, jsxs as jsxs60 } from "./lib-preact-3d10af82.js";
-var required = (key, label, placeholder) => ({
-  key,
+import { Fragment as Fragment49, jsx as jsx68, jsxs as jsxs62 } from "./lib-preact-3d10af82.js";
+var required = (key2, label, placeholder) => ({
+  key: key2,
   label,
   placeholder,
   required: true
 });
-var advanced = (key, label, placeholder) => ({
-  key,
+var advanced = (key2, label, placeholder) => ({
+  key: key2,
   label,
   placeholder,
   advanced: true
@@ -6103,6 +6312,33 @@ var KINDS6 = {
       required("server", "Server", "nas.example.com"),
       required("export", "Export", "/srv/vms"),
       advanced("nfs_version", "NFS version", "4.2"),
+      advanced("path", "Mount point", "/mnt/holdfast/NAME")
+    ]
+  },
+  smb: {
+    label: "SMB",
+    hint: "An SMB share that each node mounts automatically. Not for the disks of HA VMs.",
+    shared: true,
+    unfenced: true,
+    settings: [
+      required("server", "Server", "nas.example.com"),
+      required("share", "Share", "vms"),
+      required("user", "User", "holdfast"),
+      advanced("domain", "Domain", "None"),
+      advanced("subdir", "Directory in the share", "/"),
+      advanced("path", "Mount point", "/mnt/holdfast/NAME")
+    ]
+  },
+  cephfs: {
+    label: "CephFS",
+    hint: "A Ceph file system that each node mounts automatically. Not for the disks of HA VMs.",
+    shared: true,
+    unfenced: true,
+    settings: [
+      required("monitors", "Monitors", "mon1, mon2"),
+      { key: "user", label: "Ceph user", placeholder: "admin" },
+      advanced("fs_name", "File system", "Ceph's default"),
+      advanced("subdir", "Directory in the file system", "/"),
       advanced("path", "Mount point", "/mnt/holdfast/NAME")
     ]
   },
@@ -6139,6 +6375,12 @@ var KINDS6 = {
     hint: "A thin pool on each node. Its VMs cannot be highly available.",
     shared: false,
     settings: [required("vg", "Volume group", "local"), required("thin_pool", "Thin pool", "data")]
+  },
+  zfs: {
+    label: "ZFS",
+    hint: "A new dataset in a zpool of each node. Its VMs cannot be highly available.",
+    shared: false,
+    settings: [required("dataset", "Dataset", "tank/holdfast")]
   }
 };
 var ISCSI = [
@@ -6149,18 +6391,29 @@ var ISCSI = [
 ];
 var LIMIT2 = { ...advanced("overcommit_limit", "Overcommit limit, % of capacity", "None"), pattern: "\\d+" };
 var DEVICE = [required("device", "Device", "/dev/disk/by-id/\u2026")];
+var SECRETS = {
+  rbd: { label: "Ceph key", flag: "--key-file" },
+  cephfs: { label: "Ceph key", flag: "--key-file" },
+  zfs: { label: "Encryption passphrase", flag: "--key-file" },
+  smb: { label: "Password", flag: "--password-file" },
+  lvm: { label: "CHAP password", flag: "--password-file" }
+};
 var settingsOf = ({ kind, iscsi }) => [
   ...KINDS6[kind]?.settings ?? [],
   ...kind === "lvm" ? iscsi ? ISCSI : DEVICE : [],
   LIMIT2
 ];
 var isDirectory = ({ kind }) => kind.endsWith("-dir");
-var takesSecret = ({ kind, iscsi }) => kind === "rbd" || kind === "lvm" && iscsi;
-var takesDisks = ({ kind }) => kind === "replicated" || kind === "lvm-thin";
+var secretOf = ({ kind, iscsi }) => kind === "lvm" && !iscsi ? void 0 : SECRETS[kind];
+var secretOptions = (values) => {
+  const secret = secretOf(values);
+  return !!secret && !!values.secret && [secret.flag, "-"];
+};
+var takesDisks = ({ kind }) => kind === "replicated" || kind === "lvm-thin" || kind === "zfs";
 var diskIds = (values) => takesDisks(values) ? values.disks.map((disk) => disk.slice(0, disk.lastIndexOf(" ("))) : [];
-var given = (values) => settingsOf(values).flatMap(({ key }) => {
-  const text = values.texts[key]?.trim();
-  return text ? [[key, key === "monitors" ? listOf(text).join(",") : text]] : [];
+var given = (values) => settingsOf(values).flatMap(({ key: key2 }) => {
+  const text = values.texts[key2]?.trim();
+  return text ? [[key2, key2 === "monitors" ? listOf(text).join(",") : text]] : [];
 });
 function PoolFields({ form }) {
   const { values } = form;
@@ -6169,20 +6422,21 @@ function PoolFields({ form }) {
   const listed = useResource(takesDisks(values) && "/node-disks").data?.disks ?? [];
   const disks = listed.filter(isUnused).map((disk) => `${disk.id} (${disk.node}, ${bytes(disk.size_bytes)})`);
   const hasDisks = diskIds(values).length > 0;
-  const fields = (wanted) => settingsOf(values).filter((setting) => !!setting.advanced === wanted).map(({ key, ...setting }) => /* @__PURE__ */ jsx66(
+  const fields = (wanted) => settingsOf(values).filter((setting) => !!setting.advanced === wanted).map(({ key: key2, ...setting }) => /* @__PURE__ */ jsx68(
     TextField,
     {
       ...setting,
       required: setting.required && !hasDisks,
-      value: values.texts[key] ?? "",
-      onChange: (text) => form.set({ texts: { ...values.texts, [key]: text } })
+      value: values.texts[key2] ?? "",
+      onChange: (text) => form.set({ texts: { ...values.texts, [key2]: text } })
     },
-    key
+    key2
   ));
   const replicated = values.kind === "replicated";
-  return /* @__PURE__ */ jsxs60(Fragment47, { children: [
-    /* @__PURE__ */ jsx66(NameField, { taken, ...form.bind("name") }),
-    /* @__PURE__ */ jsx66(
+  const secret = secretOf(values);
+  return /* @__PURE__ */ jsxs62(Fragment49, { children: [
+    /* @__PURE__ */ jsx68(NameField, { taken, ...form.bind("name") }),
+    /* @__PURE__ */ jsx68(
       SelectField,
       {
         label: "Type",
@@ -6191,7 +6445,7 @@ function PoolFields({ form }) {
         ...form.bind("kind")
       }
     ),
-    values.kind === "lvm" && /* @__PURE__ */ jsx66(
+    values.kind === "lvm" && /* @__PURE__ */ jsx68(
       Segmented,
       {
         label: "Connection",
@@ -6200,7 +6454,7 @@ function PoolFields({ form }) {
         onChange: (how) => form.set({ iscsi: how === "iSCSI" })
       }
     ),
-    replicated ? /* @__PURE__ */ jsx66(
+    replicated ? /* @__PURE__ */ jsx68(
       PickField,
       {
         label: "Nodes that keep copies",
@@ -6208,31 +6462,32 @@ function PoolFields({ form }) {
         options: nodes,
         ...form.bind("nodes")
       }
-    ) : /* @__PURE__ */ jsxs60("div", { class: "grid pairs", children: [
+    ) : /* @__PURE__ */ jsxs62("div", { class: "grid pairs", children: [
       fields(false),
-      takesSecret(values) && /* @__PURE__ */ jsx66(
+      secret && /* @__PURE__ */ jsx68(
         TextField,
         {
-          label: values.kind === "rbd" ? "Ceph key" : "CHAP password",
+          label: secret.label,
+          required: values.kind === "smb",
           type: "password",
           autocomplete: "new-password",
           ...form.bind("secret")
         }
       )
     ] }),
-    (disks.length > 0 || hasDisks) && /* @__PURE__ */ jsx66(
+    (disks.length > 0 || hasDisks) && /* @__PURE__ */ jsx68(
       PickField,
       {
         label: "Empty disks",
-        hint: "Choose one for each node to create the volume group on it, or none.",
+        hint: "Choose one for each node to create the volume group or zpool on it, or none.",
         options: disks,
         ...form.bind("disks")
       }
     ),
-    isDirectory(values) && /* @__PURE__ */ jsx66(CheckField, { label: "Create the directory if it is missing", ...form.bind("create") }),
-    fields(true).length > 0 && /* @__PURE__ */ jsxs60(Advanced, { children: [
-      /* @__PURE__ */ jsx66("div", { class: "grid pairs", children: fields(true) }),
-      replicated && /* @__PURE__ */ jsx66(
+    isDirectory(values) && /* @__PURE__ */ jsx68(CheckField, { label: "Create the directory if it is missing", ...form.bind("create") }),
+    fields(true).length > 0 && /* @__PURE__ */ jsxs62(Advanced, { children: [
+      /* @__PURE__ */ jsx68("div", { class: "grid pairs", children: fields(true) }),
+      replicated && /* @__PURE__ */ jsx68(
         CheckField,
         {
           label: "Encrypt the replication",
@@ -6240,7 +6495,7 @@ function PoolFields({ form }) {
           ...form.bind("encrypt")
         }
       ),
-      replicated && /* @__PURE__ */ jsx66(
+      replicated && /* @__PURE__ */ jsx68(
         CheckField,
         {
           label: "Thin disks",
@@ -6251,7 +6506,7 @@ function PoolFields({ form }) {
     ] })
   ] });
 }
-var createPool = () => action({
+var createPool = ({ preset, stay } = {}) => action({
   label: "Create pool",
   icon: Plus9,
   needs: "Storage.CreatePool",
@@ -6265,27 +6520,28 @@ var createPool = () => action({
     disks: [],
     encrypt: true,
     thin: true,
-    create: false
+    create: false,
+    ...preset
   },
-  form: (form) => /* @__PURE__ */ jsx66(PoolFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx68(PoolFields, { form }),
   command: (values) => clusterctl(
     ["storage", "create", values.name || "NAME", "--kind", values.kind],
-    given(values).map(([key, text]) => option(`--${key.replaceAll("_", "-")}`, text)),
+    given(values).map(([key2, text]) => option(`--${key2.replaceAll("_", "-")}`, text)),
     option("--disk", diskIds(values).join(",")),
     isDirectory(values) && values.create && "--create",
     values.kind === "replicated" && [option("--nodes", values.nodes.join(",")), !values.encrypt && "--no-encrypt"],
     values.kind === "replicated" && !values.thin && "--no-thin",
-    takesSecret(values) && !!values.secret && [values.kind === "rbd" ? "--key-file" : "--password-file", "-"]
+    secretOptions(values)
   ),
   run: (values) => {
-    const typed = (key, text) => key === "monitors" ? listOf(text) : key === "lun" || key === LIMIT2.key ? Number(text) : text;
+    const typed = (key2, text) => key2 === "monitors" ? listOf(text) : key2 === "lun" || key2 === LIMIT2.key ? Number(text) : text;
     const pool = {
       name: values.name,
       kind: values.kind,
-      ...Object.fromEntries(given(values).map(([key, text]) => [key, typed(key, text)])),
+      ...Object.fromEntries(given(values).map(([key2, text]) => [key2, typed(key2, text)])),
       ...values.kind === "replicated" && { nodes: values.nodes, encrypt: values.encrypt ? void 0 : false },
       ...values.kind === "replicated" && !values.thin && { thin: false },
-      ...takesSecret(values) && { secret_value: toBase64(values.secret) }
+      ...secretOf(values) && { secret_value: toBase64(values.secret) }
     };
     const disks = diskIds(values);
     if (disks.length > 0) return api.post("/node-disks/create-pool", { pool, disks });
@@ -6294,7 +6550,7 @@ var createPool = () => action({
   done: ({ name, warnings }) => {
     if (warnings.length > 0)
       toast({ title: `Not every node can use ${name}`, tone: "warn", body: warnings.join("; ") });
-    navigate(url`/storage/${name}`);
+    if (!stay) navigate(url`/storage/${name}`);
   }
 });
 
@@ -6342,7 +6598,7 @@ function transfer(path, header, options3 = {}) {
 }
 
 // src/screens/storage/import.tsx
-import { Fragment as Fragment48, jsx as jsx67, jsxs as jsxs61 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment50, jsx as jsx69, jsxs as jsxs63 } from "./lib-preact-3d10af82.js";
 var IMAGE_KINDS = {
   disk: "Raw disk",
   qcow2: "qcow2 disk",
@@ -6356,9 +6612,9 @@ function ImportFields({ form, progress }) {
   const pools = usePools().data?.pools ?? [];
   const catalogue = useResource(source !== "File" && "/catalogue").data?.images ?? [];
   const now2 = progress.value;
-  return /* @__PURE__ */ jsxs61(Fragment48, { children: [
-    source !== "File" && /* @__PURE__ */ jsx67(Segmented, { label: "Source", options: ["Catalogue", "URL"], ...form.bind("source") }),
-    source === "File" && /* @__PURE__ */ jsx67(Field, { label: "File", required: true, hint: "A disk image or an ISO, also compressed. Disks are converted to raw.", children: (control) => /* @__PURE__ */ jsx67(
+  return /* @__PURE__ */ jsxs63(Fragment50, { children: [
+    source !== "File" && /* @__PURE__ */ jsx69(Segmented, { label: "Source", options: ["Catalogue", "URL"], ...form.bind("source") }),
+    source === "File" && /* @__PURE__ */ jsx69(Field, { label: "File", required: true, hint: "A disk image or an ISO, also compressed. Disks are converted to raw.", children: (control) => /* @__PURE__ */ jsx69(
       "input",
       {
         ...control,
@@ -6367,7 +6623,7 @@ function ImportFields({ form, progress }) {
         onChange: (event) => form.set({ file: event.currentTarget.files?.[0] })
       }
     ) }),
-    source === "Catalogue" && /* @__PURE__ */ jsx67(
+    source === "Catalogue" && /* @__PURE__ */ jsx69(
       SelectField,
       {
         label: "Cloud image",
@@ -6380,7 +6636,7 @@ function ImportFields({ form, progress }) {
         ...form.bind("listed")
       }
     ),
-    source === "URL" && /* @__PURE__ */ jsx67(
+    source === "URL" && /* @__PURE__ */ jsx69(
       TextField,
       {
         label: "URL",
@@ -6391,8 +6647,8 @@ function ImportFields({ form, progress }) {
         ...form.bind("url")
       }
     ),
-    /* @__PURE__ */ jsxs61("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx67(
+    /* @__PURE__ */ jsxs63("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx69(
         SelectField,
         {
           label: "Pool",
@@ -6401,10 +6657,10 @@ function ImportFields({ form, progress }) {
           ...form.bind("pool")
         }
       ),
-      /* @__PURE__ */ jsx67(TextField, { label: "Name", placeholder: "As the source", ...form.bind("name") })
+      /* @__PURE__ */ jsx69(TextField, { label: "Name", placeholder: "As the source", ...form.bind("name") })
     ] }),
-    /* @__PURE__ */ jsxs61(Advanced, { children: [
-      /* @__PURE__ */ jsx67(
+    /* @__PURE__ */ jsxs63(Advanced, { children: [
+      /* @__PURE__ */ jsx69(
         SelectField,
         {
           label: "Type",
@@ -6415,7 +6671,7 @@ function ImportFields({ form, progress }) {
           ...form.bind("kind")
         }
       ),
-      /* @__PURE__ */ jsx67(
+      /* @__PURE__ */ jsx69(
         TextField,
         {
           label: "Expected SHA-256",
@@ -6425,15 +6681,15 @@ function ImportFields({ form, progress }) {
         }
       )
     ] }),
-    now2 && /* @__PURE__ */ jsxs61("div", { class: "field", children: [
-      /* @__PURE__ */ jsxs61("span", { class: "hint", children: [
+    now2 && /* @__PURE__ */ jsxs63("div", { class: "field", children: [
+      /* @__PURE__ */ jsxs63("span", { class: "hint", children: [
         capitalize(now2.step),
         ": ",
         bytes(now2.done_bytes),
         !!now2.total_bytes && ` of ${bytes(now2.total_bytes)}`,
         ". Closing this dialog cancels the import."
       ] }),
-      /* @__PURE__ */ jsx67(Progress, { label: "Import", done: now2.done_bytes, total: now2.total_bytes ?? 0 })
+      /* @__PURE__ */ jsx69(Progress, { label: "Import", done: now2.done_bytes, total: now2.total_bytes ?? 0 })
     ] })
   ] });
 }
@@ -6446,20 +6702,20 @@ function importImage(upload, pool) {
     icon: upload ? Upload : CloudDownload,
     needs: "Imports.ImportImage",
     initial: { source: upload ? "File" : "Catalogue", listed: "", url: "", pool, name: "", kind: "", sha256: "" },
-    form: (form) => /* @__PURE__ */ jsx67(ImportFields, { form, progress }),
+    form: (form) => /* @__PURE__ */ jsx69(ImportFields, { form, progress }),
     command: (values) => clusterctl(
       ["image", "import", sourceOf(values).replace(/^-/, "./-") || values.source.toUpperCase()],
       ["--pool", values.pool || "POOL", option("--name", values.name), option("--kind", values.kind)],
       option("--sha256", values.sha256.trim())
     ),
-    run: (values, signal11) => {
+    run: (values, signal12) => {
       const { pool: pool2, name, kind, file } = values;
       const header = { pool: pool2, name, kind, sha256: values.sha256.trim(), [upload ? "file" : "url"]: sourceOf(values) };
       progress.value = { step: "starting", file: "", done_bytes: 0 };
       return transfer("/imports/image", header, {
         file: (wanted) => wanted === file?.name ? file : void 0,
         onProgress: (update) => progress.value = update,
-        signal: signal11
+        signal: signal12
       }).finally(() => progress.value = void 0);
     }
   });
@@ -6471,14 +6727,14 @@ import { HardDrive as HardDrive2, Layers, Trash2 as Trash212 } from "./lib-lucid
 
 // src/screens/storage/copies.tsx
 import { ArrowRightLeft as ArrowRightLeft2, GitCompare as GitCompare2, TriangleAlert as TriangleAlert2 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment49, jsx as jsx68, jsxs as jsxs62 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment51, jsx as jsx70, jsxs as jsxs64 } from "./lib-preact-3d10af82.js";
 var TONES5 = { "in-sync": "ok", syncing: "info" };
 function Loss2({ image, node }) {
   const { answer, error } = useDryRun(
     node,
-    (signal11) => api.post("/disks/use-stale-copy", { image, node }, { signal: signal11 })
+    (signal12) => api.post("/disks/use-stale-copy", { image, node }, { signal: signal12 })
   );
-  return answer ? /* @__PURE__ */ jsx68(Notice, { tone: "danger", children: capitalize(answer.loss) }) : /* @__PURE__ */ jsx68(ErrorNotice, { error });
+  return answer ? /* @__PURE__ */ jsx70(Notice, { tone: "danger", children: capitalize(answer.loss) }) : /* @__PURE__ */ jsx70(ErrorNotice, { error });
 }
 function diskActions({ image, copies, retired, state }, nodes) {
   const others = nodes.filter((node) => !copies.some((copy) => copy.node === node));
@@ -6500,7 +6756,7 @@ function diskActions({ image, copies, retired, state }, nodes) {
       when: others.length > 0,
       description: "The copy on the VM's node stays. The other one is kept until the new copy is complete; the task warns if that is not possible.",
       initial: { node: others[0] ?? "" },
-      form: (form) => /* @__PURE__ */ jsx68(SelectField, { label: "To node", options: others, ...form.bind("node") }),
+      form: (form) => /* @__PURE__ */ jsx70(SelectField, { label: "To node", options: others, ...form.bind("node") }),
       follow: true,
       command: ({ node }) => clusterctl("storage", "copy", "move", image, node),
       run: ({ node }) => api.post("/disks/move-copy", { image, node })
@@ -6512,7 +6768,7 @@ function diskActions({ image, copies, retired, state }, nodes) {
         needs: "Volumes.UseStaleCopy",
         confirm: "All writes that this copy lacks are lost for good, even if the other node returns.",
         confirmName: image,
-        form: () => /* @__PURE__ */ jsx68(Loss2, { image, node }),
+        form: () => /* @__PURE__ */ jsx70(Loss2, { image, node }),
         command: () => clusterctl("storage", "copy", "use-stale", image, node, "--accept-data-loss"),
         run: () => api.post("/disks/use-stale-copy", { image, node, accept_data_loss: true })
       })
@@ -6531,41 +6787,41 @@ var sizeText = ({ size_bytes: size, allocated_bytes: used, thin }) => `${used ==
 function Copies({ pool }) {
   const nodes = pool.nodes.filter((node) => !node.unavailable).map(({ node }) => node);
   const columns5 = [
-    { title: "Disk", sort: (disk) => disk.image, cell: (disk) => /* @__PURE__ */ jsx68("span", { class: "name", children: disk.image }) },
-    { title: "VM", wideOnly: true, cell: ({ vm }) => vm ? /* @__PURE__ */ jsx68("a", { href: url`/vms/${vm}`, children: vm }) : "\u2013" },
+    { title: "Disk", sort: (disk) => disk.image, cell: (disk) => /* @__PURE__ */ jsx70("span", { class: "name", children: disk.image }) },
+    { title: "VM", wideOnly: true, cell: ({ vm }) => vm ? /* @__PURE__ */ jsx70("a", { href: url`/vms/${vm}`, children: vm }) : "\u2013" },
     { title: "Size", wideOnly: true, sort: (disk) => disk.size_bytes, cell: sizeText },
     {
       title: "State",
       sort: (disk) => disk.state,
-      cell: ({ state }) => /* @__PURE__ */ jsx68(Status, { state, tone: TONES5[state], label: capitalize(state.replace("-", " ")) })
+      cell: ({ state }) => /* @__PURE__ */ jsx70(Status, { state, tone: TONES5[state], label: capitalize(state.replace("-", " ")) })
     },
     {
       title: "Copies",
       wrap: true,
       wideOnly: true,
-      cell: (disk) => /* @__PURE__ */ jsxs62(Fragment49, { children: [
+      cell: (disk) => /* @__PURE__ */ jsxs64(Fragment51, { children: [
         disk.copies.map(copyText).join(" \xB7 "),
-        /* @__PURE__ */ jsx68("div", { children: [...notesOf2(disk)].join(" \xB7 ") }),
-        /* @__PURE__ */ jsx68("div", { class: "hint", children: capitalize(disk.risk) })
+        /* @__PURE__ */ jsx70("div", { children: [...notesOf2(disk)].join(" \xB7 ") }),
+        /* @__PURE__ */ jsx70("div", { class: "hint", children: capitalize(disk.risk) })
       ] })
     },
     {
       title: "Compared",
       right: true,
       wideOnly: true,
-      cell: ({ verified_unix_ms: at }) => at ? /* @__PURE__ */ jsx68(Time, { unixMs: at }) : "Never"
+      cell: ({ verified_unix_ms: at }) => at ? /* @__PURE__ */ jsx70(Time, { unixMs: at }) : "Never"
     },
     actionColumn(
       (disk) => disk.image,
       (disk) => diskActions(disk, nodes)
     )
   ];
-  return /* @__PURE__ */ jsx68(Card, { title: "Replicated disks", flush: true, children: /* @__PURE__ */ jsx68(Table, { label: "Replicated disks", rows: pool.disks, columns: columns5, rowKey: (disk) => disk.image, sortBy: "Disk" }) });
+  return /* @__PURE__ */ jsx70(Card, { title: "Replicated disks", flush: true, children: /* @__PURE__ */ jsx70(Table, { label: "Replicated disks", rows: pool.disks, columns: columns5, rowKey: (disk) => disk.image, sortBy: "Disk" }) });
 }
 
 // src/screens/storage/images.tsx
 import { Disc3, Trash2 as Trash211 } from "./lib-lucide-a0a83696.js";
-import { jsx as jsx69 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx71 } from "./lib-preact-3d10af82.js";
 var deleteImage = ({ pool, name }) => action({
   label: "Delete",
   title: `Delete ${pool}/${name}`,
@@ -6579,12 +6835,12 @@ var deleteImage = ({ pool, name }) => action({
 });
 var kindOf = (image) => IMAGE_KINDS[image.kind] ?? "Unknown";
 var COLUMNS12 = [
-  { title: "Name", sort: (image) => image.name, cell: (image) => /* @__PURE__ */ jsx69("span", { class: "name", children: image.name }) },
+  { title: "Name", sort: (image) => image.name, cell: (image) => /* @__PURE__ */ jsx71("span", { class: "name", children: image.name }) },
   { title: "Type", wideOnly: true, sort: kindOf, cell: kindOf },
   {
     title: "SHA-256",
     wideOnly: true,
-    cell: ({ sha256 }) => /* @__PURE__ */ jsx69("span", { class: "mono muted", title: sha256, children: sha256.slice(0, 16) || "\u2013" })
+    cell: ({ sha256 }) => /* @__PURE__ */ jsx71("span", { class: "mono muted", title: sha256, children: sha256.slice(0, 16) || "\u2013" })
   },
   {
     title: "Size",
@@ -6601,13 +6857,13 @@ var COLUMNS12 = [
 function Images({ pool }) {
   const resource = useResource(url`/images?pool=${pool}`, { everyMs: 3e4 });
   const text = query("q").trim().toLowerCase();
-  return /* @__PURE__ */ jsx69(
+  return /* @__PURE__ */ jsx71(
     Card,
     {
       title: "Images and disks",
       flush: true,
-      actions: /* @__PURE__ */ jsx69(SearchBox, { label: "Filter images", value: query("q"), onChange: (to) => setQuery("q", to) }),
-      children: /* @__PURE__ */ jsx69(Loaded, { from: resource, children: ({ images }) => /* @__PURE__ */ jsx69(
+      actions: /* @__PURE__ */ jsx71(SearchBox, { label: "Filter images", value: query("q"), onChange: (to) => setQuery("q", to) }),
+      children: /* @__PURE__ */ jsx71(Loaded, { from: resource, children: ({ images }) => /* @__PURE__ */ jsx71(
         Table,
         {
           label: "Images",
@@ -6615,12 +6871,12 @@ function Images({ pool }) {
           columns: COLUMNS12,
           rowKey: (image) => image.name,
           sortBy: "Name",
-          empty: images.length > 0 ? /* @__PURE__ */ jsx69(Empty, { icon: Disc3, title: "No image matches" }) : /* @__PURE__ */ jsx69(
+          empty: images.length > 0 ? /* @__PURE__ */ jsx71(Empty, { icon: Disc3, title: "No image matches" }) : /* @__PURE__ */ jsx71(
             Empty,
             {
               icon: Disc3,
               title: "This pool is empty",
-              action: importActions(pool).slice(1).map((download2) => /* @__PURE__ */ jsx69(ActionButton, { action: { ...download2, label: "Browse the catalogue" } })),
+              action: importActions(pool).slice(1).map((download2) => /* @__PURE__ */ jsx71(ActionButton, { action: { ...download2, label: "Browse the catalogue" } })),
               children: "Cloud images, ISOs and the disks of VMs appear here."
             }
           )
@@ -6631,7 +6887,7 @@ function Images({ pool }) {
 }
 
 // src/screens/storage/pools.tsx
-import { Fragment as Fragment50, jsx as jsx70, jsxs as jsxs63 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment52, jsx as jsx72, jsxs as jsxs65 } from "./lib-preact-3d10af82.js";
 var editPools = () => editDocument("storage.toml", { needs: "admin" });
 var limitPool = ({ name, settings }) => limitToGrants("pools", name, listOf(settings.grant_tags ?? ""));
 var deletePool = (name) => action({
@@ -6657,35 +6913,41 @@ var convertPool = ({ name, kind, settings, disks }) => action({
   command: () => clusterctl("storage", "convert", name),
   run: () => api.post(url`/pools/${name}/convert`, {})
 });
-var SpaceWarnings = ({ of }) => /* @__PURE__ */ jsx70(Fragment50, { children: [...new Set(of.flatMap((it) => it.space_warnings))].map((warning) => /* @__PURE__ */ jsx70(Notice, { tone: "warn", children: /* @__PURE__ */ jsx70(Prose, { text: capitalize(warning) }) }, warning)) });
+var SpaceWarnings = ({ of }) => /* @__PURE__ */ jsx72(Fragment52, { children: [...new Set(of.flatMap((it) => it.space_warnings))].map((warning) => /* @__PURE__ */ jsx72(Notice, { tone: "warn", children: /* @__PURE__ */ jsx72(Prose, { text: capitalize(warning) }) }, warning)) });
 function Space({ label, of }) {
   const { capacity_bytes: capacity, free_bytes: free = 0, promised_bytes: promised } = of;
-  if (!capacity) return /* @__PURE__ */ jsx70(Fragment50, { children: "\u2013" });
+  if (!capacity) return /* @__PURE__ */ jsx72(Fragment52, { children: "\u2013" });
   const used = capacity - free;
-  return /* @__PURE__ */ jsxs63(Fragment50, { children: [
-    /* @__PURE__ */ jsx70(Meter, { label, value: used, max: capacity, text: `${bytes(used)} of ${bytes(capacity)}` }),
-    /* @__PURE__ */ jsxs63("div", { class: "hint", children: [
+  return /* @__PURE__ */ jsxs65(Fragment52, { children: [
+    /* @__PURE__ */ jsx72(Meter, { label, value: used, max: capacity, text: `${bytes(used)} of ${bytes(capacity)}` }),
+    /* @__PURE__ */ jsxs65("div", { class: "hint", children: [
       promised !== void 0 && `${bytes(promised)} promised (${percent(promised, capacity)})`,
       of.metadata_used_percent !== void 0 && ` \xB7 metadata ${of.metadata_used_percent}% used`
     ] })
   ] });
 }
-var Availability = ({ unavailable }) => /* @__PURE__ */ jsx70("span", { title: unavailable, children: /* @__PURE__ */ jsx70(Status, { state: unavailable ? "unavailable" : "available" }) });
+var Availability = ({ unavailable }) => /* @__PURE__ */ jsx72("span", { title: unavailable, children: /* @__PURE__ */ jsx72(Status, { state: unavailable ? "unavailable" : "available" }) });
 function locationOf(pool) {
+  if (pool.share) return `//${pool.server}/${pool.share}${pool.subdir}`;
+  if (pool.kind === "cephfs") return `${pool.fs_name || "CephFS"}${pool.subdir}`;
   if (pool.server) return `${pool.server}:${pool.export}`;
-  return pool.ceph_pool || [pool.vg, pool.thin_pool].filter(Boolean).join("/") || pool.path;
+  return pool.ceph_pool || pool.dataset || [pool.vg, pool.thin_pool].filter(Boolean).join("/") || pool.path;
+}
+function haOf({ kind }) {
+  if (KINDS6[kind]?.unfenced) return "Only for CD images and other read-only files";
+  return KINDS6[kind]?.shared ? "Possible" : "Not possible";
 }
 var kindOf2 = ({ kind }) => KINDS6[kind]?.label ?? kind;
 var POOLS = [
   {
     title: "Pool",
     sort: (pool) => pool.name,
-    cell: ({ name }) => /* @__PURE__ */ jsx70("a", { class: "name", href: url`/storage/${name}`, children: name })
+    cell: ({ name }) => /* @__PURE__ */ jsx72("a", { class: "name", href: url`/storage/${name}`, children: name })
   },
-  { title: "State", cell: (pool) => /* @__PURE__ */ jsx70(Availability, { ...pool }) },
+  { title: "State", cell: (pool) => /* @__PURE__ */ jsx72(Availability, { ...pool }) },
   { title: "Type", wideOnly: true, sort: kindOf2, cell: kindOf2 },
-  { title: "Location", wideOnly: true, wrap: true, cell: (pool) => /* @__PURE__ */ jsx70("span", { class: "mono", children: locationOf(pool) }) },
-  { title: "Used", wideOnly: true, width: "28%", cell: (pool) => /* @__PURE__ */ jsx70(Space, { label: `Use of ${pool.name}`, of: pool }) },
+  { title: "Location", wideOnly: true, wrap: true, cell: (pool) => /* @__PURE__ */ jsx72("span", { class: "mono", children: locationOf(pool) }) },
+  { title: "Used", wideOnly: true, width: "28%", cell: (pool) => /* @__PURE__ */ jsx72(Space, { label: `Use of ${pool.name}`, of: pool }) },
   {
     title: "Free",
     right: true,
@@ -6700,13 +6962,13 @@ var POOLS = [
 function PoolList() {
   const resource = usePools();
   const [only, second] = resource.data?.pools ?? [];
-  return /* @__PURE__ */ jsxs63(Fragment50, { children: [
-    /* @__PURE__ */ jsx70(
+  return /* @__PURE__ */ jsxs65(Fragment52, { children: [
+    /* @__PURE__ */ jsx72(
       PageHeader,
       {
         title: "Storage",
         description: `Pools hold disks, cloud images and ISOs. The figures are those that ${session.value?.node ?? "this node"} sees.`,
-        children: /* @__PURE__ */ jsx70(
+        children: /* @__PURE__ */ jsx72(
           ActionBar,
           {
             primary: true,
@@ -6716,8 +6978,8 @@ function PoolList() {
         )
       }
     ),
-    /* @__PURE__ */ jsx70(SpaceWarnings, { of: resource.data?.pools ?? [] }),
-    /* @__PURE__ */ jsx70(Card, { flush: true, children: /* @__PURE__ */ jsx70(Loaded, { from: resource, children: ({ pools }) => /* @__PURE__ */ jsx70(
+    /* @__PURE__ */ jsx72(SpaceWarnings, { of: resource.data?.pools ?? [] }),
+    /* @__PURE__ */ jsx72(Card, { flush: true, children: /* @__PURE__ */ jsx72(Loaded, { from: resource, children: ({ pools }) => /* @__PURE__ */ jsx72(
       Table,
       {
         label: "Pools",
@@ -6726,7 +6988,7 @@ function PoolList() {
         rowKey: (pool) => pool.name,
         href: (pool) => url`/storage/${pool.name}`,
         sortBy: "Pool",
-        empty: /* @__PURE__ */ jsx70(Empty, { icon: HardDrive2, title: "No pools yet", children: "VMs need a pool for their disks. A replicated pool needs only the nodes' own disks." })
+        empty: /* @__PURE__ */ jsx72(Empty, { icon: HardDrive2, title: "No pools yet", children: "VMs need a pool for their disks. A replicated pool needs only the nodes' own disks." })
       }
     ) }) })
   ] });
@@ -6734,28 +6996,28 @@ function PoolList() {
 var NODES2 = [
   {
     title: "Node",
-    cell: ({ node }) => /* @__PURE__ */ jsx70("a", { class: "name", href: url`/nodes/${node}`, children: node })
+    cell: ({ node }) => /* @__PURE__ */ jsx72("a", { class: "name", href: url`/nodes/${node}`, children: node })
   },
-  { title: "State", cell: (node) => /* @__PURE__ */ jsx70(Availability, { ...node }) },
+  { title: "State", cell: (node) => /* @__PURE__ */ jsx72(Availability, { ...node }) },
   {
     title: "Used",
     wrap: true,
     width: "60%",
-    cell: (node) => capitalize(node.unavailable) || /* @__PURE__ */ jsx70(Space, { label: `Use on ${node.node}`, of: node })
+    cell: (node) => capitalize(node.unavailable) || /* @__PURE__ */ jsx72(Space, { label: `Use on ${node.node}`, of: node })
   }
 ];
 function PoolPage({ name }) {
   const resource = useResource(url`/pools/${name}`, { everyMs: 1e4 });
   const pool = resource.data;
-  return /* @__PURE__ */ jsxs63(Fragment50, { children: [
-    /* @__PURE__ */ jsx70(
+  return /* @__PURE__ */ jsxs65(Fragment52, { children: [
+    /* @__PURE__ */ jsx72(
       PageHeader,
       {
         title: name,
         back: { label: "Storage", href: "/storage" },
-        badges: pool && /* @__PURE__ */ jsx70(Badge, { children: kindOf2(pool) }),
+        badges: pool && /* @__PURE__ */ jsx72(Badge, { children: kindOf2(pool) }),
         description: pool && KINDS6[pool.kind]?.hint,
-        children: pool && /* @__PURE__ */ jsx70(
+        children: pool && /* @__PURE__ */ jsx72(
           ActionBar,
           {
             primary: true,
@@ -6764,35 +7026,35 @@ function PoolPage({ name }) {
         )
       }
     ),
-    /* @__PURE__ */ jsx70(Loaded, { from: resource, children: (pool2) => /* @__PURE__ */ jsxs63(Fragment50, { children: [
-      /* @__PURE__ */ jsx70(SpaceWarnings, { of: pool2.nodes }),
-      /* @__PURE__ */ jsxs63("div", { class: "split", children: [
-        /* @__PURE__ */ jsx70(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx70(Table, { label: "Nodes", rows: pool2.nodes, columns: NODES2, rowKey: ({ node }) => node }) }),
-        /* @__PURE__ */ jsx70(Card, { title: "Settings", children: /* @__PURE__ */ jsx70(
+    /* @__PURE__ */ jsx72(Loaded, { from: resource, children: (pool2) => /* @__PURE__ */ jsxs65(Fragment52, { children: [
+      /* @__PURE__ */ jsx72(SpaceWarnings, { of: pool2.nodes }),
+      /* @__PURE__ */ jsxs65("div", { class: "split", children: [
+        /* @__PURE__ */ jsx72(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx72(Table, { label: "Nodes", rows: pool2.nodes, columns: NODES2, rowKey: ({ node }) => node }) }),
+        /* @__PURE__ */ jsx72(Card, { title: "Settings", children: /* @__PURE__ */ jsx72(
           Facts,
           {
             items: [
               ["Type", kindOf2(pool2)],
-              ["HA VMs", KINDS6[pool2.kind]?.shared ? "Possible" : "Not possible"],
-              ...Object.entries(pool2.settings).filter(([key]) => key !== "kind").map(([key, value]) => [capitalize(key.replaceAll("_", " ")), value])
+              ["HA VMs", haOf(pool2)],
+              ...Object.entries(pool2.settings).filter(([key2]) => key2 !== "kind").map(([key2, value]) => [capitalize(key2.replaceAll("_", " ")), value])
             ]
           }
         ) })
       ] }),
-      pool2.disks.length > 0 && /* @__PURE__ */ jsx70(Copies, { pool: pool2 }),
-      /* @__PURE__ */ jsx70(Images, { pool: name })
+      pool2.disks.length > 0 && /* @__PURE__ */ jsx72(Copies, { pool: pool2 }),
+      /* @__PURE__ */ jsx72(Images, { pool: name })
     ] }) })
   ] });
 }
 
 // src/screens/overview/capacity.tsx
 import { Cpu as Cpu2, HardDrive as HardDrive3, MemoryStick as MemoryStick2, Monitor as Monitor3 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment51, jsx as jsx71, jsxs as jsxs64 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment53, jsx as jsx73, jsxs as jsxs66 } from "./lib-preact-3d10af82.js";
 function VmCount({ vms: vms2 }) {
   const machines = vms2?.filter((vm) => !vm.template) ?? [];
   const running = machines.filter((vm) => vm.phase === "started" || vm.phase === "migrating");
   const stopped = machines.filter((vm) => vm.phase === "stopped");
-  return /* @__PURE__ */ jsx71(
+  return /* @__PURE__ */ jsx73(
     Stat,
     {
       label: "Running VMs",
@@ -6800,7 +7062,7 @@ function VmCount({ vms: vms2 }) {
       href: "/vms",
       value: vms2 ? running.length.toLocaleString("en") : "\u2013",
       unit: vms2 && `of ${machines.length.toLocaleString("en")}`,
-      children: vms2 && /* @__PURE__ */ jsxs64("p", { class: "hint", children: [
+      children: vms2 && /* @__PURE__ */ jsxs66("p", { class: "hint", children: [
         machines.filter((vm) => vm.ha).length,
         " with HA \xB7 ",
         stopped.length,
@@ -6811,13 +7073,13 @@ function VmCount({ vms: vms2 }) {
 }
 function Share(props) {
   const { used, total, format } = props;
-  return /* @__PURE__ */ jsx71(
+  return /* @__PURE__ */ jsx73(
     Stat,
     {
       ...props,
       value: total === 0 && used === 0 ? "\u2013" : format(used),
       unit: total === void 0 ? "no limit" : total > 0 ? `of ${format(total)}` : "",
-      children: !!total && /* @__PURE__ */ jsx71(Meter, { label: props.label, value: used, max: total })
+      children: !!total && /* @__PURE__ */ jsx73(Meter, { label: props.label, value: used, max: total })
     }
   );
 }
@@ -6826,8 +7088,8 @@ function ClusterCapacity({ nodes, pools }) {
   const cpus = sum(reporting, (node) => node.cpus);
   const busy = sum(reporting, (node) => node.usage?.cpu_milli ?? 0) / 1e3;
   const space = sum(pools, (pool) => pool.capacity_bytes ?? 0);
-  return /* @__PURE__ */ jsxs64(Fragment51, { children: [
-    /* @__PURE__ */ jsx71(
+  return /* @__PURE__ */ jsxs66(Fragment53, { children: [
+    /* @__PURE__ */ jsx73(
       Stat,
       {
         label: "CPU",
@@ -6835,10 +7097,10 @@ function ClusterCapacity({ nodes, pools }) {
         href: "/nodes",
         value: cpus ? percent(busy, cpus) : "\u2013",
         unit: cpus ? `of ${plural(cpus, "CPU")}` : "",
-        children: cpus > 0 && /* @__PURE__ */ jsx71(Meter, { label: "CPU", value: busy, max: cpus, text: "" })
+        children: cpus > 0 && /* @__PURE__ */ jsx73(Meter, { label: "CPU", value: busy, max: cpus, text: "" })
       }
     ),
-    /* @__PURE__ */ jsx71(
+    /* @__PURE__ */ jsx73(
       Share,
       {
         label: "Memory",
@@ -6849,7 +7111,7 @@ function ClusterCapacity({ nodes, pools }) {
         total: sum(reporting, (node) => node.memory_bytes)
       }
     ),
-    /* @__PURE__ */ jsx71(
+    /* @__PURE__ */ jsx73(
       Share,
       {
         label: "Storage",
@@ -6863,9 +7125,9 @@ function ClusterCapacity({ nodes, pools }) {
   ] });
 }
 function QuotaUse({ quota, used }) {
-  return /* @__PURE__ */ jsxs64(Fragment51, { children: [
-    /* @__PURE__ */ jsx71(Share, { label: "vCPU quota", icon: Cpu2, format: String, used: used?.cpus ?? 0, total: quota.cpus }),
-    /* @__PURE__ */ jsx71(
+  return /* @__PURE__ */ jsxs66(Fragment53, { children: [
+    /* @__PURE__ */ jsx73(Share, { label: "vCPU quota", icon: Cpu2, format: String, used: used?.cpus ?? 0, total: quota.cpus }),
+    /* @__PURE__ */ jsx73(
       Share,
       {
         label: "Memory quota",
@@ -6875,37 +7137,37 @@ function QuotaUse({ quota, used }) {
         total: quota.memory_bytes
       }
     ),
-    /* @__PURE__ */ jsx71(Share, { label: "Disk quota", icon: HardDrive3, format: bytes, used: used?.disk_bytes ?? 0, total: quota.disk_bytes })
+    /* @__PURE__ */ jsx73(Share, { label: "Disk quota", icon: HardDrive3, format: bytes, used: used?.disk_bytes ?? 0, total: quota.disk_bytes })
   ] });
 }
 var COLUMNS13 = [
   {
     title: "Node",
-    cell: (node) => /* @__PURE__ */ jsxs64("span", { class: "row", children: [
-      /* @__PURE__ */ jsx71("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
-      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx71(Badge, { children: "Leader" })
+    cell: (node) => /* @__PURE__ */ jsxs66("span", { class: "row", children: [
+      /* @__PURE__ */ jsx73("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
+      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx73(Badge, { children: "Leader" })
     ] })
   },
   {
     title: "State",
-    cell: (node) => /* @__PURE__ */ jsx71(Status, { state: node.draining && node.state === "online" ? "draining" : node.state })
+    cell: (node) => /* @__PURE__ */ jsx73(Status, { state: node.draining && node.state === "online" ? "draining" : node.state })
   },
   {
     title: "CPU",
     width: "24%",
     wideOnly: true,
-    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx71(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
+    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx73(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
   },
   {
     title: "Memory",
     width: "24%",
     wideOnly: true,
-    cell: ({ name, usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx71(Meter, { label: `Memory of ${name}`, value: usage.memory_used_bytes, max: memory_bytes }) : "\u2013"
+    cell: ({ name, usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx73(Meter, { label: `Memory of ${name}`, value: usage.memory_used_bytes, max: memory_bytes }) : "\u2013"
   },
   { title: "VMs", right: true, cell: (node) => node.vms.length }
 ];
 function NodeTable({ nodes }) {
-  return /* @__PURE__ */ jsx71(
+  return /* @__PURE__ */ jsx73(
     Table,
     {
       label: "Nodes",
@@ -6919,13 +7181,13 @@ function NodeTable({ nodes }) {
 
 // src/screens/users/credentials.tsx
 import { KeyRound as KeyRound4, ShieldCheck as ShieldCheck5, ShieldOff as ShieldOff3 } from "./lib-lucide-a0a83696.js";
-import { useEffect as useEffect16, useState as useState18 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect16, useState as useState19 } from "./lib-preact-3d10af82.js";
 
 // src/screens/users/tokens.tsx
 import { KeyRound as KeyRound3, Plus as Plus10, Trash2 as Trash213 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/users/rights.tsx
-import { Fragment as Fragment52, jsx as jsx72, jsxs as jsxs65 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment54, jsx as jsx74, jsxs as jsxs67 } from "./lib-preact-3d10af82.js";
 var GIB = 2 ** 30;
 var useGroups = () => useResource(can("Users.ListGroups") && "/groups");
 var rightsOf = (settings) => ({
@@ -6949,7 +7211,7 @@ function rightsOptions(rights2, old = rightsOf()) {
   const target = ({ on, name }) => `${on}=${name.trim() || "NAME"}`;
   const grants = ({ grants: grants2 }) => grants2.map((grant) => `${grant.role}:${target(grant)}`);
   const size = (gib) => Number.isInteger(gib) ? `${gib}GiB` : `${Math.round(gib * 1024)}MiB`;
-  const limit = (key, text) => !Object.is(rights2[key], old[key]) && [`--quota-${key}`, Number.isNaN(rights2[key]) ? "none" : text(rights2[key])];
+  const limit = (key2, text) => !Object.is(rights2[key2], old[key2]) && [`--quota-${key2}`, Number.isNaN(rights2[key2]) ? "none" : text(rights2[key2])];
   return [
     rights2.role !== old.role && option("--role", rights2.role || "none"),
     grants(rights2).map((grant) => !grants(old).includes(grant) && ["--grant", grant]),
@@ -6964,12 +7226,12 @@ var ROLES2 = [
   { value: "admin", label: "Admin", hint: "Does everything, also with nodes, users and settings." }
 ];
 function RightsFields({ value: rights2, onChange }) {
-  const bind = (key) => ({
-    value: rights2[key],
-    onChange: (value) => onChange({ ...rights2, [key]: value })
+  const bind = (key2) => ({
+    value: rights2[key2],
+    onChange: (value) => onChange({ ...rights2, [key2]: value })
   });
-  return /* @__PURE__ */ jsxs65(Fragment52, { children: [
-    /* @__PURE__ */ jsx72(
+  return /* @__PURE__ */ jsxs67(Fragment54, { children: [
+    /* @__PURE__ */ jsx74(
       SelectField,
       {
         label: "Role on the whole cluster",
@@ -6978,7 +7240,7 @@ function RightsFields({ value: rights2, onChange }) {
         ...bind("role")
       }
     ),
-    /* @__PURE__ */ jsx72(
+    /* @__PURE__ */ jsx74(
       RowsField,
       {
         label: "Grants",
@@ -6986,9 +7248,9 @@ function RightsFields({ value: rights2, onChange }) {
         hint: "A role on some VMs only. The operator of a tag can also create VMs with it.",
         blank: { role: "operator", on: "tag", name: "" },
         ...bind("grants"),
-        children: (bind2, grant) => /* @__PURE__ */ jsxs65(Fragment52, { children: [
-          /* @__PURE__ */ jsx72(SelectField, { label: "Granted role", options: ROLES2.slice(1, 3), ...bind2("role") }),
-          /* @__PURE__ */ jsx72(
+        children: (bind2, grant) => /* @__PURE__ */ jsxs67(Fragment54, { children: [
+          /* @__PURE__ */ jsx74(SelectField, { label: "Granted role", options: ROLES2.slice(1, 3), ...bind2("role") }),
+          /* @__PURE__ */ jsx74(
             SelectField,
             {
               label: "On",
@@ -6999,34 +7261,34 @@ function RightsFields({ value: rights2, onChange }) {
               ...bind2("on")
             }
           ),
-          /* @__PURE__ */ jsx72(TextField, { label: grant.on === "vm" ? "VM" : "Tag", required: true, ...bind2("name") })
+          /* @__PURE__ */ jsx74(TextField, { label: grant.on === "vm" ? "VM" : "Tag", required: true, ...bind2("name") })
         ] })
       }
     ),
-    /* @__PURE__ */ jsx72(Fieldset, { label: "Quota", hint: "Totals over the VMs that the operator grants cover.", children: /* @__PURE__ */ jsxs65("div", { class: "grid triples", children: [
-      /* @__PURE__ */ jsx72(NumberField, { label: "vCPUs", min: 0, placeholder: "No limit", ...bind("cpus") }),
-      /* @__PURE__ */ jsx72(NumberField, { label: "Memory (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("memory") }),
-      /* @__PURE__ */ jsx72(NumberField, { label: "Disk (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("disk") })
+    /* @__PURE__ */ jsx74(Fieldset, { label: "Quota", hint: "Totals over the VMs that the operator grants cover.", children: /* @__PURE__ */ jsxs67("div", { class: "grid triples", children: [
+      /* @__PURE__ */ jsx74(NumberField, { label: "vCPUs", min: 0, placeholder: "No limit", ...bind("cpus") }),
+      /* @__PURE__ */ jsx74(NumberField, { label: "Memory (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("memory") }),
+      /* @__PURE__ */ jsx74(NumberField, { label: "Disk (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("disk") })
     ] }) })
   ] });
 }
 function Role({ role }) {
-  if (!role) return /* @__PURE__ */ jsx72("span", { class: "muted", children: "None" });
-  return /* @__PURE__ */ jsx72(Badge, { tone: role === "admin" ? "info" : "neutral", children: capitalize(role) });
+  if (!role) return /* @__PURE__ */ jsx74("span", { class: "muted", children: "None" });
+  return /* @__PURE__ */ jsx74(Badge, { tone: role === "admin" ? "info" : "neutral", children: capitalize(role) });
 }
-var Names = ({ names }) => names.length > 0 ? /* @__PURE__ */ jsx72(Tags, { tags: names }) : /* @__PURE__ */ jsx72("span", { class: "muted", children: "None" });
-var Grants = ({ grants = [] }) => /* @__PURE__ */ jsx72(Names, { names: grants.map(({ role, vm, tag }) => `${role} of ${vm ? `VM ${vm}` : `tag ${tag}`}`) });
+var Names = ({ names }) => names.length > 0 ? /* @__PURE__ */ jsx74(Tags, { tags: names }) : /* @__PURE__ */ jsx74("span", { class: "muted", children: "None" });
+var Grants = ({ grants = [] }) => /* @__PURE__ */ jsx74(Names, { names: grants.map(({ role, vm, tag }) => `${role} of ${vm ? `VM ${vm}` : `tag ${tag}`}`) });
 function QuotaText({ quota }) {
   const limits = [
     quota?.cpus !== void 0 && plural(quota.cpus, "vCPU"),
     quota?.memory_bytes !== void 0 && `${bytes(quota.memory_bytes)} memory`,
     quota?.disk_bytes !== void 0 && `${bytes(quota.disk_bytes)} disk`
   ].filter(Boolean);
-  return limits.length > 0 ? /* @__PURE__ */ jsx72(Fragment52, { children: limits.join(", ") }) : /* @__PURE__ */ jsx72("span", { class: "muted", children: "No limit" });
+  return limits.length > 0 ? /* @__PURE__ */ jsx74(Fragment54, { children: limits.join(", ") }) : /* @__PURE__ */ jsx74("span", { class: "muted", children: "No limit" });
 }
 
 // src/screens/users/tokens.tsx
-import { Fragment as Fragment53, jsx as jsx73, jsxs as jsxs66 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment55, jsx as jsx75, jsxs as jsxs68 } from "./lib-preact-3d10af82.js";
 var shortName = (user2) => user2.replace(/@local$/, "");
 var LIFETIMES2 = [
   ...["7", "30", "90", "365"].map((days) => ({ value: days, label: `In ${days} days` })),
@@ -7038,8 +7300,8 @@ var createToken = (user2) => action({
   icon: Plus10,
   needs: "Users.CreateToken",
   initial: { name: "", description: "", role: "", days: "90" },
-  form: (form) => /* @__PURE__ */ jsxs66(Fragment53, { children: [
-    /* @__PURE__ */ jsx73(
+  form: (form) => /* @__PURE__ */ jsxs68(Fragment55, { children: [
+    /* @__PURE__ */ jsx75(
       TextField,
       {
         label: "Name",
@@ -7049,9 +7311,9 @@ var createToken = (user2) => action({
         ...form.bind("name")
       }
     ),
-    /* @__PURE__ */ jsx73(TextField, { label: "Description", placeholder: "What the token is for", ...form.bind("description") }),
-    /* @__PURE__ */ jsxs66("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx73(
+    /* @__PURE__ */ jsx75(TextField, { label: "Description", placeholder: "What the token is for", ...form.bind("description") }),
+    /* @__PURE__ */ jsxs68("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx75(
         SelectField,
         {
           label: "Rights",
@@ -7063,7 +7325,7 @@ var createToken = (user2) => action({
           ...form.bind("role")
         }
       ),
-      /* @__PURE__ */ jsx73(SelectField, { label: "Expires", options: LIFETIMES2, ...form.bind("days") })
+      /* @__PURE__ */ jsx75(SelectField, { label: "Expires", options: LIFETIMES2, ...form.bind("days") })
     ] })
   ] }),
   command: ({ name, description, role, days }) => clusterctl(
@@ -7071,14 +7333,14 @@ var createToken = (user2) => action({
     [option("--role", role), option("--ttl", days && `${days}d`), option("--description", description)]
   ),
   run: ({ days, ...token2 }) => api.post(url`/users/${user2}/tokens`, { ...token2, ttl_s: 86400 * Number(days) }),
-  result: ({ secret }) => /* @__PURE__ */ jsxs66(Fragment53, { children: [
-    /* @__PURE__ */ jsx73(Notice, { tone: "warn", children: "Copy the secret now. It is not shown again." }),
-    /* @__PURE__ */ jsx73(CodeBlock, { text: secret, copyLabel: "Copy secret" }),
-    /* @__PURE__ */ jsxs66("p", { class: "hint", children: [
+  result: ({ secret }) => /* @__PURE__ */ jsxs68(Fragment55, { children: [
+    /* @__PURE__ */ jsx75(Notice, { tone: "warn", children: "Copy the secret now. It is not shown again." }),
+    /* @__PURE__ */ jsx75(CodeBlock, { text: secret, copyLabel: "Copy secret" }),
+    /* @__PURE__ */ jsxs68("p", { class: "hint", children: [
       "Send it as ",
-      /* @__PURE__ */ jsx73("code", { children: "Authorization: Bearer SECRET" }),
+      /* @__PURE__ */ jsx75("code", { children: "Authorization: Bearer SECRET" }),
       " to ",
-      /* @__PURE__ */ jsx73("code", { children: location.origin + API }),
+      /* @__PURE__ */ jsx75("code", { children: location.origin + API }),
       "."
     ] })
   ] })
@@ -7093,26 +7355,26 @@ var revokeToken = ({ user: user2, name }) => action({
   run: () => api.delete(url`/users/${user2}/tokens/${name}`)
 });
 function Expiry({ unixS }) {
-  if (unixS === 0) return /* @__PURE__ */ jsx73("span", { class: "muted", children: "Never" });
-  return 1e3 * unixS < Date.now() ? /* @__PURE__ */ jsx73(Badge, { tone: "warn", children: "Expired" }) : /* @__PURE__ */ jsx73(Time, { unixMs: 1e3 * unixS });
+  if (unixS === 0) return /* @__PURE__ */ jsx75("span", { class: "muted", children: "Never" });
+  return 1e3 * unixS < Date.now() ? /* @__PURE__ */ jsx75(Badge, { tone: "warn", children: "Expired" }) : /* @__PURE__ */ jsx75(Time, { unixMs: 1e3 * unixS });
 }
 var COLUMNS14 = [
   {
     title: "Token",
     wrap: true,
     sort: (token2) => token2.name,
-    cell: (token2) => /* @__PURE__ */ jsxs66(Fragment53, { children: [
-      /* @__PURE__ */ jsx73("span", { class: "name", children: token2.name }),
-      /* @__PURE__ */ jsx73("div", { class: "hint", children: token2.description })
+    cell: (token2) => /* @__PURE__ */ jsxs68(Fragment55, { children: [
+      /* @__PURE__ */ jsx75("span", { class: "name", children: token2.name }),
+      /* @__PURE__ */ jsx75("div", { class: "hint", children: token2.description })
     ] })
   },
   {
     title: "Rights",
     wideOnly: true,
-    cell: ({ role }) => role ? /* @__PURE__ */ jsx73(Role, { role }) : /* @__PURE__ */ jsx73("span", { class: "muted", children: "As the user" })
+    cell: ({ role }) => role ? /* @__PURE__ */ jsx75(Role, { role }) : /* @__PURE__ */ jsx75("span", { class: "muted", children: "As the user" })
   },
-  { title: "Created", wideOnly: true, cell: (token2) => /* @__PURE__ */ jsx73(Time, { unixMs: 1e3 * token2.created_unix_s }) },
-  { title: "Expires", cell: (token2) => /* @__PURE__ */ jsx73(Expiry, { unixS: token2.expires_unix_s }) },
+  { title: "Created", wideOnly: true, cell: (token2) => /* @__PURE__ */ jsx75(Time, { unixMs: 1e3 * token2.created_unix_s }) },
+  { title: "Expires", cell: (token2) => /* @__PURE__ */ jsx75(Expiry, { unixS: token2.expires_unix_s }) },
   actionColumn(
     (token2) => token2.name,
     (token2) => [revokeToken(token2)]
@@ -7120,7 +7382,7 @@ var COLUMNS14 = [
 ];
 function Tokens({ user: user2 }) {
   const resource = useResource(url`/users/${user2}/tokens`, { everyMs: 3e4 });
-  return /* @__PURE__ */ jsx73(Card, { title: "API tokens", flush: true, actions: /* @__PURE__ */ jsx73(ActionBar, { actions: [createToken(user2)] }), children: /* @__PURE__ */ jsx73(Loaded, { from: resource, children: ({ tokens }) => /* @__PURE__ */ jsx73(
+  return /* @__PURE__ */ jsx75(Card, { title: "API tokens", flush: true, actions: /* @__PURE__ */ jsx75(ActionBar, { actions: [createToken(user2)] }), children: /* @__PURE__ */ jsx75(Loaded, { from: resource, children: ({ tokens }) => /* @__PURE__ */ jsx75(
     Table,
     {
       label: "API tokens",
@@ -7128,13 +7390,13 @@ function Tokens({ user: user2 }) {
       columns: COLUMNS14,
       rowKey: (token2) => token2.name,
       sortBy: "Token",
-      empty: /* @__PURE__ */ jsx73(Empty, { icon: KeyRound3, title: "No tokens", children: "Scripts, Prometheus and Proxmox tools use a token in place of a password." })
+      empty: /* @__PURE__ */ jsx75(Empty, { icon: KeyRound3, title: "No tokens", children: "Scripts, Prometheus and Proxmox tools use a token in place of a password." })
     }
   ) }) });
 }
 
 // src/screens/users/credentials.tsx
-import { Fragment as Fragment54, jsx as jsx74, jsxs as jsxs67 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment56, jsx as jsx76, jsxs as jsxs69 } from "./lib-preact-3d10af82.js";
 var isMe = (user2) => user2 === session.value?.user;
 var PASSWORD_FIELD = { type: "password", autocomplete: "new-password", pattern: ".{8,}" };
 var setPassword = (user2, when) => action({
@@ -7145,8 +7407,8 @@ var setPassword = (user2, when) => action({
   when,
   description: isMe(user2) ? "All your sessions end, so you log in again with the new password. Your tokens keep working." : "The user's sessions end. Tokens keep working.",
   initial: { current_password: "", password: "", again: "" },
-  form: (form) => /* @__PURE__ */ jsxs67(Fragment54, { children: [
-    isMe(user2) && /* @__PURE__ */ jsx74(
+  form: (form) => /* @__PURE__ */ jsxs69(Fragment56, { children: [
+    isMe(user2) && /* @__PURE__ */ jsx76(
       TextField,
       {
         label: "Current password",
@@ -7155,7 +7417,7 @@ var setPassword = (user2, when) => action({
         ...form.bind("current_password")
       }
     ),
-    /* @__PURE__ */ jsx74(
+    /* @__PURE__ */ jsx76(
       TextField,
       {
         label: "New password",
@@ -7165,7 +7427,7 @@ var setPassword = (user2, when) => action({
         ...form.bind("password")
       }
     ),
-    /* @__PURE__ */ jsx74(
+    /* @__PURE__ */ jsx76(
       TextField,
       {
         label: "Repeat it",
@@ -7182,26 +7444,26 @@ var setPassword = (user2, when) => action({
 });
 function QrCode({ modules }) {
   const squares = modules.flatMap((row, y) => row.map((dark, x) => dark ? `M${x} ${y}h1v1h-1z` : ""));
-  return /* @__PURE__ */ jsx74("svg", { class: "qr", role: "img", "aria-label": "QR code", viewBox: `0 0 ${modules.length} ${modules.length}`, children: /* @__PURE__ */ jsx74("path", { d: squares.join(""), "shape-rendering": "crispEdges" }) });
+  return /* @__PURE__ */ jsx76("svg", { class: "qr", role: "img", "aria-label": "QR code", viewBox: `0 0 ${modules.length} ${modules.length}`, children: /* @__PURE__ */ jsx76("path", { d: squares.join(""), "shape-rendering": "crispEdges" }) });
 }
 function Enrolment({ user: user2, form }) {
-  const [modules, setModules] = useState18();
-  const [error, setError] = useState18();
+  const [modules, setModules] = useState19();
+  const [error, setError] = useState19();
   useEffect16(() => {
     Promise.all([api.post(url`/users/${user2}/totp/begin`), import("./lib-uqr-3f1a1905.js")]).then(([totp, { encode: encode2 }]) => {
       form.set({ secret: totp.secret });
       setModules(encode2(totp.uri, { border: 4 }).data);
     }, setError);
   }, []);
-  return /* @__PURE__ */ jsxs67(Fragment54, { children: [
-    modules ? /* @__PURE__ */ jsxs67("div", { class: "qr-row", children: [
-      /* @__PURE__ */ jsx74(QrCode, { modules }),
-      /* @__PURE__ */ jsxs67("div", { class: "grow stack tight", children: [
-        /* @__PURE__ */ jsx74("p", { children: "Scan the picture with an authenticator app, or give the app this key:" }),
-        /* @__PURE__ */ jsx74(CodeBlock, { text: form.values.secret, copyLabel: "Copy key" })
+  return /* @__PURE__ */ jsxs69(Fragment56, { children: [
+    modules ? /* @__PURE__ */ jsxs69("div", { class: "qr-row", children: [
+      /* @__PURE__ */ jsx76(QrCode, { modules }),
+      /* @__PURE__ */ jsxs69("div", { class: "grow stack tight", children: [
+        /* @__PURE__ */ jsx76("p", { children: "Scan the picture with an authenticator app, or give the app this key:" }),
+        /* @__PURE__ */ jsx76(CodeBlock, { text: form.values.secret, copyLabel: "Copy key" })
       ] })
-    ] }) : error ? /* @__PURE__ */ jsx74(ErrorNotice, { error }) : /* @__PURE__ */ jsx74(Loading, {}),
-    /* @__PURE__ */ jsx74(TextField, { label: "Code from the app", required: true, autocomplete: "one-time-code", ...form.bind("code") })
+    ] }) : error ? /* @__PURE__ */ jsx76(ErrorNotice, { error }) : /* @__PURE__ */ jsx76(Loading, {}),
+    /* @__PURE__ */ jsx76(TextField, { label: "Code from the app", required: true, autocomplete: "one-time-code", ...form.bind("code") })
   ] });
 }
 var enableTotp = (user2, when) => action({
@@ -7212,13 +7474,13 @@ var enableTotp = (user2, when) => action({
   needs: "Users.EnableTotp",
   when,
   initial: { secret: "", code: "" },
-  form: (form) => /* @__PURE__ */ jsx74(Enrolment, { user: user2, form }),
+  form: (form) => /* @__PURE__ */ jsx76(Enrolment, { user: user2, form }),
   valid: ({ secret }) => !!secret,
   command: () => clusterctl("user", "totp", "enable", shortName(user2)),
   run: ({ secret, code }) => api.post(url`/users/${user2}/totp/enable`, { secret, code: code.replace(/\s/g, "") }),
-  result: ({ recovery_codes }) => /* @__PURE__ */ jsxs67(Fragment54, { children: [
-    /* @__PURE__ */ jsx74(Notice, { tone: "warn", title: "Save these recovery codes now", children: "Each one replaces a code from the app once. They are not shown again." }),
-    /* @__PURE__ */ jsx74(CodeBlock, { text: recovery_codes.join("\n"), copyLabel: "Copy recovery codes" })
+  result: ({ recovery_codes }) => /* @__PURE__ */ jsxs69(Fragment56, { children: [
+    /* @__PURE__ */ jsx76(Notice, { tone: "warn", title: "Save these recovery codes now", children: "Each one replaces a code from the app once. They are not shown again." }),
+    /* @__PURE__ */ jsx76(CodeBlock, { text: recovery_codes.join("\n"), copyLabel: "Copy recovery codes" })
   ] })
 });
 var disableTotp = (user2, when) => action({
@@ -7229,7 +7491,7 @@ var disableTotp = (user2, when) => action({
   when,
   confirm: "The password alone is then enough to log in. The recovery codes are deleted.",
   initial: { code: "" },
-  form: (form) => isMe(user2) && /* @__PURE__ */ jsx74(
+  form: (form) => isMe(user2) && /* @__PURE__ */ jsx76(
     TextField,
     {
       label: "Code",
@@ -7244,61 +7506,61 @@ var disableTotp = (user2, when) => action({
 });
 
 // src/screens/users/account.tsx
-import { Fragment as Fragment55, jsx as jsx75, jsxs as jsxs68 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment57, jsx as jsx77, jsxs as jsxs70 } from "./lib-preact-3d10af82.js";
 function AccountPage() {
   const me = session.value;
   if (!me) return null;
   const { user: user2, totp } = me;
-  return /* @__PURE__ */ jsxs68(Fragment55, { children: [
-    /* @__PURE__ */ jsx75(PageHeader, { title: "Your account", description: `Logged in as ${user2}` }),
-    me.kind !== "user" && /* @__PURE__ */ jsxs68(Notice, { title: "This session began with a one-time link", children: [
+  return /* @__PURE__ */ jsxs70(Fragment57, { children: [
+    /* @__PURE__ */ jsx77(PageHeader, { title: "Your account", description: `Logged in as ${user2}` }),
+    me.kind !== "user" && /* @__PURE__ */ jsxs70(Notice, { title: "This session began with a one-time link", children: [
       "It acts as ",
       me.kind === "root" ? "root on the node" : `the certificate ${user2}`,
       ", which has no password and no tokens. Create a user to log in without a link."
     ] }),
-    me.quota && /* @__PURE__ */ jsx75("div", { class: "grid small", children: /* @__PURE__ */ jsx75(QuotaUse, { quota: me.quota, used: me.used }) }),
-    /* @__PURE__ */ jsxs68("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx75(Card, { title: "Profile and rights", children: /* @__PURE__ */ jsx75(
+    me.quota && /* @__PURE__ */ jsx77("div", { class: "grid small", children: /* @__PURE__ */ jsx77(QuotaUse, { quota: me.quota, used: me.used }) }),
+    /* @__PURE__ */ jsxs70("div", { class: "grid", children: [
+      /* @__PURE__ */ jsx77(Card, { title: "Profile and rights", children: /* @__PURE__ */ jsx77(
         Facts,
         {
           items: [
             ["User", user2],
             ["Full name", me.full_name],
             ["Email", me.email],
-            ["Role", /* @__PURE__ */ jsx75(Role, { role: me.role })],
-            ["Groups", /* @__PURE__ */ jsx75(Names, { names: me.groups })],
-            ["Grants", /* @__PURE__ */ jsx75(Grants, { grants: me.grants })]
+            ["Role", /* @__PURE__ */ jsx77(Role, { role: me.role })],
+            ["Groups", /* @__PURE__ */ jsx77(Names, { names: me.groups })],
+            ["Grants", /* @__PURE__ */ jsx77(Grants, { grants: me.grants })]
           ]
         }
       ) }),
-      me.kind === "user" && /* @__PURE__ */ jsx75(Card, { title: "Login", flush: true, children: /* @__PURE__ */ jsxs68("ul", { class: "list", children: [
-        /* @__PURE__ */ jsxs68("li", { class: "centered", children: [
-          /* @__PURE__ */ jsxs68("div", { class: "grow", children: [
-            /* @__PURE__ */ jsx75("strong", { children: "Password" }),
-            /* @__PURE__ */ jsx75("p", { class: "hint", children: me.realm === "local" ? "Changing it ends all your sessions." : `The realm ${me.realm} manages it.` })
+      me.kind === "user" && /* @__PURE__ */ jsx77(Card, { title: "Login", flush: true, children: /* @__PURE__ */ jsxs70("ul", { class: "list", children: [
+        /* @__PURE__ */ jsxs70("li", { class: "centered", children: [
+          /* @__PURE__ */ jsxs70("div", { class: "grow", children: [
+            /* @__PURE__ */ jsx77("strong", { children: "Password" }),
+            /* @__PURE__ */ jsx77("p", { class: "hint", children: me.realm === "local" ? "Changing it ends all your sessions." : `The realm ${me.realm} manages it.` })
           ] }),
-          /* @__PURE__ */ jsx75(ActionButton, { action: setPassword(user2, me.can_change_password) })
+          /* @__PURE__ */ jsx77(ActionButton, { action: setPassword(user2, me.can_change_password) })
         ] }),
-        /* @__PURE__ */ jsxs68("li", { class: "centered", children: [
-          /* @__PURE__ */ jsxs68("div", { class: "grow", children: [
-            /* @__PURE__ */ jsxs68("div", { class: "row", children: [
-              /* @__PURE__ */ jsx75("strong", { children: "Two-factor login" }),
-              /* @__PURE__ */ jsx75(Status, { state: totp ? "ok" : "", label: totp ? "On" : "Off" })
+        /* @__PURE__ */ jsxs70("li", { class: "centered", children: [
+          /* @__PURE__ */ jsxs70("div", { class: "grow", children: [
+            /* @__PURE__ */ jsxs70("div", { class: "row", children: [
+              /* @__PURE__ */ jsx77("strong", { children: "Two-factor login" }),
+              /* @__PURE__ */ jsx77(Status, { state: totp ? "ok" : "", label: totp ? "On" : "Off" })
             ] }),
-            /* @__PURE__ */ jsx75("p", { class: "hint", children: totp ? `${plural(me.recovery_codes_left, "recovery code")} left.` : me.can_use_totp ? "Asks for a code from an authenticator app at each login." : `The realm ${me.realm} manages it.` })
+            /* @__PURE__ */ jsx77("p", { class: "hint", children: totp ? `${plural(me.recovery_codes_left, "recovery code")} left.` : me.can_use_totp ? "Asks for a code from an authenticator app at each login." : `The realm ${me.realm} manages it.` })
           ] }),
-          /* @__PURE__ */ jsx75(ActionButton, { action: enableTotp(user2, me.can_use_totp && !totp) }),
-          /* @__PURE__ */ jsx75(ActionButton, { action: disableTotp(user2, me.can_use_totp && totp) })
+          /* @__PURE__ */ jsx77(ActionButton, { action: enableTotp(user2, me.can_use_totp && !totp) }),
+          /* @__PURE__ */ jsx77(ActionButton, { action: disableTotp(user2, me.can_use_totp && totp) })
         ] })
       ] }) })
     ] }),
-    me.can_manage_credentials && /* @__PURE__ */ jsx75(Tokens, { user: user2 })
+    me.can_manage_credentials && /* @__PURE__ */ jsx77(Tokens, { user: user2 })
   ] });
 }
 
 // src/screens/users/actions.tsx
 import { Link, Pencil as Pencil9, Plus as Plus11, Trash2 as Trash214, UserCheck, UserX } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment56, jsx as jsx76, jsxs as jsxs69 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment58, jsx as jsx78, jsxs as jsxs71 } from "./lib-preact-3d10af82.js";
 var valuesOf2 = (user2) => ({
   name: user2?.name ?? "",
   password: "",
@@ -7322,10 +7584,10 @@ var options2 = (values, old) => [
 ];
 function UserFields({ form, creating }) {
   const groups = useGroups().data?.groups.map((group) => group.name) ?? [];
-  return /* @__PURE__ */ jsxs69(Fragment56, { children: [
-    /* @__PURE__ */ jsxs69("div", { class: "grid pairs", children: [
-      creating && /* @__PURE__ */ jsx76(NameField, { ...form.bind("name") }),
-      creating && /* @__PURE__ */ jsx76(
+  return /* @__PURE__ */ jsxs71(Fragment58, { children: [
+    /* @__PURE__ */ jsxs71("div", { class: "grid pairs", children: [
+      creating && /* @__PURE__ */ jsx78(NameField, { ...form.bind("name") }),
+      creating && /* @__PURE__ */ jsx78(
         TextField,
         {
           label: "Password",
@@ -7334,11 +7596,11 @@ function UserFields({ form, creating }) {
           ...form.bind("password")
         }
       ),
-      /* @__PURE__ */ jsx76(TextField, { label: "Full name", ...form.bind("full_name") }),
-      /* @__PURE__ */ jsx76(TextField, { label: "Email", type: "email", ...form.bind("email") })
+      /* @__PURE__ */ jsx78(TextField, { label: "Full name", ...form.bind("full_name") }),
+      /* @__PURE__ */ jsx78(TextField, { label: "Email", type: "email", ...form.bind("email") })
     ] }),
-    groups.length + form.values.groups.length > 0 && /* @__PURE__ */ jsx76(PickField, { label: "Groups", options: groups, ...form.bind("groups") }),
-    /* @__PURE__ */ jsx76(RightsFields, { ...form.bind("rights") })
+    groups.length + form.values.groups.length > 0 && /* @__PURE__ */ jsx78(PickField, { label: "Groups", options: groups, ...form.bind("groups") }),
+    /* @__PURE__ */ jsx78(RightsFields, { ...form.bind("rights") })
   ] });
 }
 var createUser = () => action({
@@ -7346,7 +7608,7 @@ var createUser = () => action({
   icon: Plus11,
   needs: "Users.Create",
   initial: valuesOf2(),
-  form: (form) => /* @__PURE__ */ jsx76(UserFields, { form, creating: true }),
+  form: (form) => /* @__PURE__ */ jsx78(UserFields, { form, creating: true }),
   command: (values) => clusterctl(
     ["user", "create", values.name || "NAME"],
     [options2(values, valuesOf2()), !!values.password && "--ask-password"]
@@ -7369,7 +7631,7 @@ function userActions(user2) {
       needs: "Users.Update",
       when: local,
       initial: valuesOf2(user2),
-      form: (form) => /* @__PURE__ */ jsx76(UserFields, { form }),
+      form: (form) => /* @__PURE__ */ jsx78(UserFields, { form }),
       valid: (values) => JSON.stringify(values) !== JSON.stringify(valuesOf2(user2)),
       command: (values) => clusterctl("user", "set", name, options2(values, valuesOf2(user2))),
       run: (values) => update({ ...userSettings(values), disabled })
@@ -7384,9 +7646,9 @@ function userActions(user2) {
       description: `Whoever opens the link is logged in as ${name}. It works once, within 5 minutes.`,
       command: () => clusterctl("ui", "--user", name),
       run: () => api.post("/session/links", { user: user2.user }),
-      result: (link) => /* @__PURE__ */ jsxs69(Fragment56, { children: [
-        /* @__PURE__ */ jsx76(CodeBlock, { text: link.url, copyLabel: "Copy link" }),
-        /* @__PURE__ */ jsxs69("p", { class: "hint", children: [
+      result: (link) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
+        /* @__PURE__ */ jsx78(CodeBlock, { text: link.url, copyLabel: "Copy link" }),
+        /* @__PURE__ */ jsxs71("p", { class: "hint", children: [
           "It works once, until ",
           dateTime(1e3 * link.expires_unix_s),
           "."
@@ -7423,29 +7685,29 @@ function userActions(user2) {
 import { Pencil as Pencil10, Plus as Plus12, Trash2 as Trash215, UsersRound } from "./lib-lucide-a0a83696.js";
 
 // src/screens/users/header.tsx
-import { Fragment as Fragment57, jsx as jsx77, jsxs as jsxs70 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment59, jsx as jsx79, jsxs as jsxs72 } from "./lib-preact-3d10af82.js";
 var TABS3 = [
   { id: "users", label: "Users", href: "/access" },
   { id: "groups", label: "Groups", href: "/access/groups" },
   { id: "realms", label: "Realms", href: "/access/realms" }
 ];
 function AccessHeader({ tab, create }) {
-  return /* @__PURE__ */ jsxs70(Fragment57, { children: [
-    /* @__PURE__ */ jsx77(PageHeader, { title: "Users and access", description: "Who can log in, and what they may do.", children: /* @__PURE__ */ jsx77(ActionBar, { primary: true, actions: [create] }) }),
-    /* @__PURE__ */ jsx77(Tabs, { current: tab, tabs: TABS3 })
+  return /* @__PURE__ */ jsxs72(Fragment59, { children: [
+    /* @__PURE__ */ jsx79(PageHeader, { title: "Users and access", description: "Who can log in, and what they may do.", children: /* @__PURE__ */ jsx79(ActionBar, { primary: true, actions: [create] }) }),
+    /* @__PURE__ */ jsx79(Tabs, { current: tab, tabs: TABS3 })
   ] });
 }
 
 // src/screens/users/groups.tsx
-import { Fragment as Fragment58, jsx as jsx78, jsxs as jsxs71 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment60, jsx as jsx80, jsxs as jsxs73 } from "./lib-preact-3d10af82.js";
 var createGroup2 = () => action({
   label: "Create group",
   icon: Plus12,
   needs: "Users.CreateGroup",
   initial: { name: "", rights: rightsOf() },
-  form: (form) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
-    /* @__PURE__ */ jsx78(NameField, { ...form.bind("name") }),
-    /* @__PURE__ */ jsx78(RightsFields, { ...form.bind("rights") })
+  form: (form) => /* @__PURE__ */ jsxs73(Fragment60, { children: [
+    /* @__PURE__ */ jsx80(NameField, { ...form.bind("name") }),
+    /* @__PURE__ */ jsx80(RightsFields, { ...form.bind("rights") })
   ] }),
   command: ({ name, rights: rights2 }) => clusterctl("group", "create", name || "NAME", rightsOptions(rights2)),
   run: ({ name, rights: rights2 }) => api.post("/groups", { name, settings: settingsOf2(rights2) })
@@ -7459,7 +7721,7 @@ var groupActions = ({ name, settings, revision, problem }) => [
     needs: "Users.UpdateGroup",
     confirm: problem ? "The group's document cannot be read. Saving replaces all of it." : void 0,
     initial: { rights: rightsOf(settings) },
-    form: (form) => /* @__PURE__ */ jsx78(RightsFields, { ...form.bind("rights") }),
+    form: (form) => /* @__PURE__ */ jsx80(RightsFields, { ...form.bind("rights") }),
     valid: ({ rights: rights2 }) => JSON.stringify(rights2) !== JSON.stringify(rightsOf(settings)),
     command: ({ rights: rights2 }) => clusterctl("group", "set", name, rightsOptions(rights2, rightsOf(settings))),
     run: ({ rights: rights2 }) => api.put(url`/groups/${name}`, { settings: settingsOf2(rights2), revision })
@@ -7480,27 +7742,27 @@ var COLUMNS15 = [
     title: "Group",
     wrap: true,
     sort: (group) => group.name,
-    cell: (group) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
-      /* @__PURE__ */ jsx78("span", { class: "name", children: group.name }),
-      /* @__PURE__ */ jsx78("div", { class: "hint error", children: group.problem })
+    cell: (group) => /* @__PURE__ */ jsxs73(Fragment60, { children: [
+      /* @__PURE__ */ jsx80("span", { class: "name", children: group.name }),
+      /* @__PURE__ */ jsx80("div", { class: "hint error", children: group.problem })
     ] })
   },
-  { title: "Role", cell: (group) => /* @__PURE__ */ jsx78(Role, { role: group.settings?.role ?? "" }) },
-  { title: "Grants", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx78(Grants, { grants: group.settings?.grants }) },
-  { title: "Quota", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx78(QuotaText, { quota: group.settings?.quota }) },
+  { title: "Role", cell: (group) => /* @__PURE__ */ jsx80(Role, { role: group.settings?.role ?? "" }) },
+  { title: "Grants", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx80(Grants, { grants: group.settings?.grants }) },
+  { title: "Quota", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx80(QuotaText, { quota: group.settings?.quota }) },
   {
     title: "Members",
     wrap: true,
     wideOnly: true,
-    cell: (group) => someOf(group.members.map(shortName), 6) || /* @__PURE__ */ jsx78("span", { class: "muted", children: "None" })
+    cell: (group) => someOf(group.members.map(shortName), 6) || /* @__PURE__ */ jsx80("span", { class: "muted", children: "None" })
   },
   actionColumn((group) => group.name, groupActions)
 ];
 function GroupList() {
   const resource = useGroups();
-  return /* @__PURE__ */ jsxs71(Fragment58, { children: [
-    /* @__PURE__ */ jsx78(AccessHeader, { tab: "groups", create: createGroup2() }),
-    /* @__PURE__ */ jsx78(Card, { flush: true, children: /* @__PURE__ */ jsx78(Loaded, { from: resource, children: ({ groups }) => /* @__PURE__ */ jsx78(
+  return /* @__PURE__ */ jsxs73(Fragment60, { children: [
+    /* @__PURE__ */ jsx80(AccessHeader, { tab: "groups", create: createGroup2() }),
+    /* @__PURE__ */ jsx80(Card, { flush: true, children: /* @__PURE__ */ jsx80(Loaded, { from: resource, children: ({ groups }) => /* @__PURE__ */ jsx80(
       Table,
       {
         label: "Groups",
@@ -7508,7 +7770,7 @@ function GroupList() {
         columns: COLUMNS15,
         rowKey: (group) => group.name,
         sortBy: "Group",
-        empty: /* @__PURE__ */ jsx78(Empty, { icon: UsersRound, title: "No groups yet", children: "A group gives its members a role, grants and a quota. Users of realms get all their rights this way." })
+        empty: /* @__PURE__ */ jsx80(Empty, { icon: UsersRound, title: "No groups yet", children: "A group gives its members a role, grants and a quota. Users of realms get all their rights this way." })
       }
     ) }) })
   ] });
@@ -7519,7 +7781,7 @@ import { Building2, PlugZap as PlugZap2, Trash2 as Trash216 } from "./lib-lucide
 
 // src/screens/users/realm-form.tsx
 import { Pencil as Pencil11, Plus as Plus13 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment59, jsx as jsx79, jsxs as jsxs72 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment61, jsx as jsx81, jsxs as jsxs74 } from "./lib-preact-3d10af82.js";
 var REALMS = "access/realms/";
 var REALM_KINDS = {
   ldap: "LDAP",
@@ -7530,7 +7792,7 @@ var COMMON = ["kind", "description", "ca"];
 var DIRECTORY = ["base_dn", "bind_dn", "user_attribute", "user_filter"];
 var PROVIDER = ["issuer", "client_id", "username_claim", "groups_claim"];
 function valuesOf3({ name, value }) {
-  const texts = [...COMMON, ...DIRECTORY, ...PROVIDER].map((key) => [key, value[key] ?? ""]);
+  const texts = [...COMMON, ...DIRECTORY, ...PROVIDER].map((key2) => [key2, value[key2] ?? ""]);
   return {
     ...Object.fromEntries(texts),
     name,
@@ -7545,7 +7807,7 @@ function RealmFields({ form, old }) {
   const groups = useGroups().data?.groups.map((group) => group.name) ?? [];
   const { name, kind } = form.values;
   const oidc = kind === "oidc";
-  const secret = /* @__PURE__ */ jsx79(
+  const secret = /* @__PURE__ */ jsx81(
     TextField,
     {
       label: oidc ? "Client secret" : "Bind password",
@@ -7555,10 +7817,10 @@ function RealmFields({ form, old }) {
       ...form.bind("password")
     }
   );
-  return /* @__PURE__ */ jsxs72(Fragment59, { children: [
-    !old && /* @__PURE__ */ jsxs72("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx79(NameField, { ...form.bind("name") }),
-      /* @__PURE__ */ jsx79(
+  return /* @__PURE__ */ jsxs74(Fragment61, { children: [
+    !old && /* @__PURE__ */ jsxs74("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx81(NameField, { ...form.bind("name") }),
+      /* @__PURE__ */ jsx81(
         SelectField,
         {
           label: "Type",
@@ -7567,8 +7829,8 @@ function RealmFields({ form, old }) {
         }
       )
     ] }),
-    oidc ? /* @__PURE__ */ jsxs72(Fragment59, { children: [
-      /* @__PURE__ */ jsx79(
+    oidc ? /* @__PURE__ */ jsxs74(Fragment61, { children: [
+      /* @__PURE__ */ jsx81(
         TextField,
         {
           label: "Issuer URL",
@@ -7578,17 +7840,17 @@ function RealmFields({ form, old }) {
           ...form.bind("issuer")
         }
       ),
-      /* @__PURE__ */ jsxs72("div", { class: "grid pairs", children: [
-        /* @__PURE__ */ jsx79(TextField, { label: "Client ID", required: true, ...form.bind("client_id") }),
+      /* @__PURE__ */ jsxs74("div", { class: "grid pairs", children: [
+        /* @__PURE__ */ jsx81(TextField, { label: "Client ID", required: true, ...form.bind("client_id") }),
         secret
       ] })
-    ] }) : /* @__PURE__ */ jsxs72("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx79(TextField, { label: "Servers", required: true, placeholder: "ldaps://ldap.example.org", ...form.bind("servers") }),
-      /* @__PURE__ */ jsx79(TextField, { label: "Base DN", required: true, placeholder: "dc=example,dc=org", ...form.bind("base_dn") }),
-      /* @__PURE__ */ jsx79(TextField, { label: "Bind DN", placeholder: "Anonymous", ...form.bind("bind_dn") }),
+    ] }) : /* @__PURE__ */ jsxs74("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx81(TextField, { label: "Servers", required: true, placeholder: "ldaps://ldap.example.org", ...form.bind("servers") }),
+      /* @__PURE__ */ jsx81(TextField, { label: "Base DN", required: true, placeholder: "dc=example,dc=org", ...form.bind("base_dn") }),
+      /* @__PURE__ */ jsx81(TextField, { label: "Bind DN", placeholder: "Anonymous", ...form.bind("bind_dn") }),
       secret
     ] }),
-    /* @__PURE__ */ jsx79(
+    /* @__PURE__ */ jsx81(
       RowsField,
       {
         label: "Group mapping",
@@ -7596,20 +7858,20 @@ function RealmFields({ form, old }) {
         hint: groups.length > 0 ? "A user who is in no group cannot log in." : "Create a group first.",
         blank: { theirs: "", ours: "" },
         ...form.bind("mappings"),
-        children: (bind, { ours }) => /* @__PURE__ */ jsxs72(Fragment59, { children: [
-          /* @__PURE__ */ jsx79(TextField, { label: oidc ? "Value of the claim" : "DN of their group", required: true, ...bind("theirs") }),
-          /* @__PURE__ */ jsx79(SelectField, { label: "Holdfast group", required: true, options: [.../* @__PURE__ */ new Set([ours, ...groups])], ...bind("ours") })
+        children: (bind, { ours }) => /* @__PURE__ */ jsxs74(Fragment61, { children: [
+          /* @__PURE__ */ jsx81(TextField, { label: oidc ? "Value of the claim" : "DN of their group", required: true, ...bind("theirs") }),
+          /* @__PURE__ */ jsx81(SelectField, { label: "Holdfast group", required: true, options: [.../* @__PURE__ */ new Set([ours, ...groups])], ...bind("ours") })
         ] })
       }
     ),
-    /* @__PURE__ */ jsxs72(Advanced, { children: [
-      /* @__PURE__ */ jsx79(TextField, { label: "Name on the login page", placeholder: name, ...form.bind("description") }),
-      /* @__PURE__ */ jsx79(PickField, { label: "Groups of every user", options: groups, none: "None", ...form.bind("default_groups") }),
-      /* @__PURE__ */ jsx79("div", { class: "grid pairs", children: oidc ? /* @__PURE__ */ jsxs72(Fragment59, { children: [
-        /* @__PURE__ */ jsx79(TextField, { label: "User name claim", placeholder: "preferred_username", ...form.bind("username_claim") }),
-        /* @__PURE__ */ jsx79(TextField, { label: "Groups claim", placeholder: "groups", ...form.bind("groups_claim") })
-      ] }) : /* @__PURE__ */ jsxs72(Fragment59, { children: [
-        /* @__PURE__ */ jsx79(
+    /* @__PURE__ */ jsxs74(Advanced, { children: [
+      /* @__PURE__ */ jsx81(TextField, { label: "Name on the login page", placeholder: name, ...form.bind("description") }),
+      /* @__PURE__ */ jsx81(PickField, { label: "Groups of every user", options: groups, none: "None", ...form.bind("default_groups") }),
+      /* @__PURE__ */ jsx81("div", { class: "grid pairs", children: oidc ? /* @__PURE__ */ jsxs74(Fragment61, { children: [
+        /* @__PURE__ */ jsx81(TextField, { label: "User name claim", placeholder: "preferred_username", ...form.bind("username_claim") }),
+        /* @__PURE__ */ jsx81(TextField, { label: "Groups claim", placeholder: "groups", ...form.bind("groups_claim") })
+      ] }) : /* @__PURE__ */ jsxs74(Fragment61, { children: [
+        /* @__PURE__ */ jsx81(
           TextField,
           {
             label: "User attribute",
@@ -7617,9 +7879,9 @@ function RealmFields({ form, old }) {
             ...form.bind("user_attribute")
           }
         ),
-        /* @__PURE__ */ jsx79(TextField, { label: "User filter", placeholder: "None", ...form.bind("user_filter") })
+        /* @__PURE__ */ jsx81(TextField, { label: "User filter", placeholder: "None", ...form.bind("user_filter") })
       ] }) }),
-      /* @__PURE__ */ jsx79(
+      /* @__PURE__ */ jsx81(
         TextField,
         {
           label: "CA certificates (PEM)",
@@ -7632,7 +7894,7 @@ function RealmFields({ form, old }) {
     ] })
   ] });
 }
-var secretOf = ({ value }, name) => value.secret ?? `realm-${name}`;
+var secretOf2 = ({ value }, name) => value.secret ?? `realm-${name}`;
 function patchOf(old, values) {
   const oidc = values.kind === "oidc";
   const theirs = (group) => values.mappings.filter(({ ours }) => ours === group).map((it) => it.theirs.trim());
@@ -7640,9 +7902,9 @@ function patchOf(old, values) {
   const groups = changedKeys(old.value.groups ?? {}, Object.fromEntries(mapped.map((it) => [it, theirs(it)])));
   return {
     ...changedKeys(old.value, {
-      ...Object.fromEntries([...COMMON, ...oidc ? PROVIDER : DIRECTORY].map((key) => [key, values[key]])),
+      ...Object.fromEntries([...COMMON, ...oidc ? PROVIDER : DIRECTORY].map((key2) => [key2, values[key2]])),
       servers: oidc ? void 0 : listOf(values.servers),
-      secret: values.password ? secretOf(old, values.name) : old.value.secret,
+      secret: values.password ? secretOf2(old, values.name) : old.value.secret,
       default_groups: values.default_groups
     }),
     ...Object.keys(groups).length > 0 && { groups }
@@ -7653,7 +7915,7 @@ function createCommand(values) {
   const keys = ["kind", "description", ...oidc ? PROVIDER : DIRECTORY];
   return clusterctl(
     ["realm", "create", values.name || "NAME"],
-    keys.map((key) => option(`--${key.replace("_", "-")}`, values[key])),
+    keys.map((key2) => option(`--${key2.replace("_", "-")}`, values[key2])),
     !oidc && listOf(values.servers).map((server) => ["--server", server]),
     [!!values.password && ["--secret", `realm-${values.name}`], !!values.ca && ["--ca", "realm-ca.pem"]],
     values.mappings.map(({ ours, theirs }) => ["--group", `${ours || "GROUP"}=${theirs.trim()}`]),
@@ -7670,20 +7932,20 @@ function setRealm(existing) {
     icon: existing ? Pencil11 : Plus13,
     needs: "admin",
     initial: valuesOf3(old),
-    form: (form) => /* @__PURE__ */ jsx79(RealmFields, { form, old: existing }),
+    form: (form) => /* @__PURE__ */ jsx81(RealmFields, { form, old: existing }),
     command: (values) => withSecret(
-      !!values.password && secretOf(old, values.name),
+      !!values.password && secretOf2(old, values.name),
       existing ? configSet(pathOf(values.name), patchOf(old, values)) : createCommand(values)
     ),
     run: async (values) => {
       await api.patch(url`/documents/${pathOf(values.name)}`, patchOf(old, values), { revision: old.revision });
-      if (values.password) await storeSecret(secretOf(old, values.name), values.password);
+      if (values.password) await storeSecret(secretOf2(old, values.name), values.password);
     }
   });
 }
 
 // src/screens/users/realms.tsx
-import { Fragment as Fragment60, jsx as jsx80, jsxs as jsxs73 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment62, jsx as jsx82, jsxs as jsxs75 } from "./lib-preact-3d10af82.js";
 function realmActions(realm) {
   const { name } = realm;
   const path = `${REALMS}${name}.toml`;
@@ -7695,12 +7957,12 @@ function realmActions(realm) {
       needs: "Users.CheckRealm",
       description: "Connects to the realm's server.",
       initial: { user: "" },
-      form: (form) => realm.value.kind !== "oidc" && /* @__PURE__ */ jsx80(TextField, { label: "User to look up", placeholder: "None", ...form.bind("user") }),
+      form: (form) => realm.value.kind !== "oidc" && /* @__PURE__ */ jsx82(TextField, { label: "User to look up", placeholder: "None", ...form.bind("user") }),
       command: ({ user: user2 }) => clusterctl("realm", "test", name, option("--user", user2)),
       run: (values) => api.post(url`/realms/${name}/check`, values),
-      result: ({ detail, groups }, { user: user2 }) => /* @__PURE__ */ jsxs73(Notice, { tone: "ok", children: [
-        /* @__PURE__ */ jsx80("p", { children: capitalize(detail) }),
-        user2 && /* @__PURE__ */ jsxs73("p", { children: [
+      result: ({ detail, groups }, { user: user2 }) => /* @__PURE__ */ jsxs75(Notice, { tone: "ok", children: [
+        /* @__PURE__ */ jsx82("p", { children: capitalize(detail) }),
+        user2 && /* @__PURE__ */ jsxs75("p", { children: [
           "Holdfast groups: ",
           groups.join(", ") || "none, so the user cannot log in"
         ] })
@@ -7724,9 +7986,9 @@ var COLUMNS16 = [
   {
     title: "Realm",
     wrap: true,
-    cell: ({ name, value }) => /* @__PURE__ */ jsxs73(Fragment60, { children: [
-      /* @__PURE__ */ jsx80("span", { class: "name", children: name }),
-      /* @__PURE__ */ jsx80("div", { class: "hint", children: value.description })
+    cell: ({ name, value }) => /* @__PURE__ */ jsxs75(Fragment62, { children: [
+      /* @__PURE__ */ jsx82("span", { class: "name", children: name }),
+      /* @__PURE__ */ jsx82("div", { class: "hint", children: value.description })
     ] })
   },
   { title: "Type", cell: ({ value }) => REALM_KINDS[value.kind ?? ""] ?? "Unknown" },
@@ -7734,20 +7996,20 @@ var COLUMNS16 = [
     title: "Server",
     wrap: true,
     wideOnly: true,
-    cell: ({ value }) => /* @__PURE__ */ jsx80("span", { class: "mono", children: value.issuer ?? value.servers?.join(", ") })
+    cell: ({ value }) => /* @__PURE__ */ jsx82("span", { class: "mono", children: value.issuer ?? value.servers?.join(", ") })
   },
   {
     title: "Groups",
     wideOnly: true,
-    cell: ({ value }) => /* @__PURE__ */ jsx80(Names, { names: [.../* @__PURE__ */ new Set([...Object.keys(value.groups ?? {}), ...value.default_groups ?? []])] })
+    cell: ({ value }) => /* @__PURE__ */ jsx82(Names, { names: [.../* @__PURE__ */ new Set([...Object.keys(value.groups ?? {}), ...value.default_groups ?? []])] })
   },
   actionColumn((realm) => realm.name, realmActions)
 ];
 function RealmList() {
   const resource = useResource(url`/documents?prefix=${REALMS}`);
-  return /* @__PURE__ */ jsxs73(Fragment60, { children: [
-    /* @__PURE__ */ jsx80(AccessHeader, { tab: "realms", create: setRealm() }),
-    /* @__PURE__ */ jsx80(Card, { flush: true, children: /* @__PURE__ */ jsx80(Loaded, { from: resource, children: ({ documents }) => /* @__PURE__ */ jsx80(
+  return /* @__PURE__ */ jsxs75(Fragment62, { children: [
+    /* @__PURE__ */ jsx82(AccessHeader, { tab: "realms", create: setRealm() }),
+    /* @__PURE__ */ jsx82(Card, { flush: true, children: /* @__PURE__ */ jsx82(Loaded, { from: resource, children: ({ documents }) => /* @__PURE__ */ jsx82(
       Table,
       {
         label: "Realms",
@@ -7758,7 +8020,7 @@ function RealmList() {
         })),
         columns: COLUMNS16,
         rowKey: (realm) => realm.name,
-        empty: /* @__PURE__ */ jsx80(Empty, { icon: Building2, title: "Only local users can log in", children: "Add a realm for the users of an LDAP directory, Active Directory or an OpenID Connect provider." })
+        empty: /* @__PURE__ */ jsx82(Empty, { icon: Building2, title: "Only local users can log in", children: "Add a realm for the users of an LDAP directory, Active Directory or an OpenID Connect provider." })
       }
     ) }) })
   ] });
@@ -7766,12 +8028,12 @@ function RealmList() {
 
 // src/screens/users/users.tsx
 import { Users as Users2 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment61, jsx as jsx81, jsxs as jsxs74 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment63, jsx as jsx83, jsxs as jsxs76 } from "./lib-preact-3d10af82.js";
 var useUsers = () => useResource("/users", { everyMs: 3e4 });
 var pageOf = (user2) => url`/access/users/${shortName(user2.user)}`;
 function State({ user: user2 }) {
-  if (user2.settings?.disabled) return /* @__PURE__ */ jsx81(Status, { state: "disabled" });
-  return user2.problem ? /* @__PURE__ */ jsx81(Status, { state: "failed", label: "Blocked" }) : /* @__PURE__ */ jsx81(Status, { state: "active" });
+  if (user2.settings?.disabled) return /* @__PURE__ */ jsx83(Status, { state: "disabled" });
+  return user2.problem ? /* @__PURE__ */ jsx83(Status, { state: "failed", label: "Blocked" }) : /* @__PURE__ */ jsx83(Status, { state: "active" });
 }
 var loginOf = (user2) => [
   user2.realm === "local" ? user2.has_password && "password" : `realm ${user2.realm}`,
@@ -7783,30 +8045,30 @@ var COLUMNS17 = [
     title: "User",
     wrap: true,
     sort: (user2) => user2.user,
-    cell: (user2) => /* @__PURE__ */ jsxs74(Fragment61, { children: [
-      /* @__PURE__ */ jsx81("a", { class: "name", href: pageOf(user2), children: shortName(user2.user) }),
-      /* @__PURE__ */ jsx81("div", { class: "hint", children: user2.settings?.full_name })
+    cell: (user2) => /* @__PURE__ */ jsxs76(Fragment63, { children: [
+      /* @__PURE__ */ jsx83("a", { class: "name", href: pageOf(user2), children: shortName(user2.user) }),
+      /* @__PURE__ */ jsx83("div", { class: "hint", children: user2.settings?.full_name })
     ] })
   },
-  { title: "Role", sort: (user2) => user2.effective_role, cell: (user2) => /* @__PURE__ */ jsx81(Role, { role: user2.effective_role }) },
-  { title: "Groups", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx81(Names, { names: user2.settings?.groups ?? [] }) },
-  { title: "Own grants", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx81(Grants, { grants: user2.settings?.grants }) },
+  { title: "Role", sort: (user2) => user2.effective_role, cell: (user2) => /* @__PURE__ */ jsx83(Role, { role: user2.effective_role }) },
+  { title: "Groups", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx83(Names, { names: user2.settings?.groups ?? [] }) },
+  { title: "Own grants", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx83(Grants, { grants: user2.settings?.grants }) },
   {
     title: "Credentials",
     wideOnly: true,
-    cell: (user2) => capitalize(loginOf(user2)) || /* @__PURE__ */ jsx81("span", { class: "muted", children: "None" })
+    cell: (user2) => capitalize(loginOf(user2)) || /* @__PURE__ */ jsx83("span", { class: "muted", children: "None" })
   },
-  { title: "State", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx81(State, { user: user2 }) },
+  { title: "State", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx83(State, { user: user2 }) },
   actionColumn((user2) => shortName(user2.user), userActions)
 ];
 function UserList() {
   const resource = useUsers();
   const text = query("q").trim().toLowerCase();
   const matches2 = ({ user: user2, settings, effective_role }) => [user2, effective_role, settings?.full_name, settings?.email, settings?.groups].join(" ").toLowerCase().includes(text);
-  return /* @__PURE__ */ jsxs74(Fragment61, { children: [
-    /* @__PURE__ */ jsx81(AccessHeader, { tab: "users", create: createUser() }),
-    /* @__PURE__ */ jsx81("div", { class: "row", children: /* @__PURE__ */ jsx81(SearchBox, { label: "Filter users", value: query("q"), onChange: (to) => setQuery("q", to) }) }),
-    /* @__PURE__ */ jsx81(Card, { flush: true, children: /* @__PURE__ */ jsx81(Loaded, { from: resource, children: ({ users }) => /* @__PURE__ */ jsx81(
+  return /* @__PURE__ */ jsxs76(Fragment63, { children: [
+    /* @__PURE__ */ jsx83(AccessHeader, { tab: "users", create: createUser() }),
+    /* @__PURE__ */ jsx83("div", { class: "row", children: /* @__PURE__ */ jsx83(SearchBox, { label: "Filter users", value: query("q"), onChange: (to) => setQuery("q", to) }) }),
+    /* @__PURE__ */ jsx83(Card, { flush: true, children: /* @__PURE__ */ jsx83(Loaded, { from: resource, children: ({ users }) => /* @__PURE__ */ jsx83(
       Table,
       {
         label: "Users",
@@ -7815,33 +8077,33 @@ function UserList() {
         rowKey: (user2) => user2.user,
         href: pageOf,
         sortBy: "User",
-        empty: /* @__PURE__ */ jsx81(Empty, { icon: Users2, title: users.length > 0 ? "No user matches" : "No users yet", children: users.length === 0 && "Create an administrator, so that you can log in without a one-time link." })
+        empty: /* @__PURE__ */ jsx83(Empty, { icon: Users2, title: users.length > 0 ? "No user matches" : "No users yet", children: users.length === 0 && "Create an administrator, so that you can log in without a one-time link." })
       }
     ) }) })
   ] });
 }
 function UserDetails({ user: user2 }) {
   const { settings } = user2;
-  return /* @__PURE__ */ jsxs74(Fragment61, { children: [
-    user2.problem && /* @__PURE__ */ jsx81(Notice, { tone: "warn", children: capitalize(user2.problem) }),
-    /* @__PURE__ */ jsxs74("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx81(Card, { title: "Rights", children: /* @__PURE__ */ jsx81(
+  return /* @__PURE__ */ jsxs76(Fragment63, { children: [
+    user2.problem && /* @__PURE__ */ jsx83(Notice, { tone: "warn", children: capitalize(user2.problem) }),
+    /* @__PURE__ */ jsxs76("div", { class: "grid", children: [
+      /* @__PURE__ */ jsx83(Card, { title: "Rights", children: /* @__PURE__ */ jsx83(
         Facts,
         {
           items: [
-            ["Role", /* @__PURE__ */ jsx81(Role, { role: user2.effective_role })],
-            ["Groups", /* @__PURE__ */ jsx81(Names, { names: settings?.groups ?? [] })],
-            ["Own grants", /* @__PURE__ */ jsx81(Grants, { grants: settings?.grants })],
-            ["Own quota", /* @__PURE__ */ jsx81(QuotaText, { quota: settings?.quota })]
+            ["Role", /* @__PURE__ */ jsx83(Role, { role: user2.effective_role })],
+            ["Groups", /* @__PURE__ */ jsx83(Names, { names: settings?.groups ?? [] })],
+            ["Own grants", /* @__PURE__ */ jsx83(Grants, { grants: settings?.grants })],
+            ["Own quota", /* @__PURE__ */ jsx83(QuotaText, { quota: settings?.quota })]
           ]
         }
       ) }),
-      /* @__PURE__ */ jsx81(
+      /* @__PURE__ */ jsx83(
         Card,
         {
           title: "Login",
-          actions: /* @__PURE__ */ jsx81(Button, { small: true, href: url`/audit?user=${user2.user}`, children: "Audit log" }),
-          children: /* @__PURE__ */ jsx81(
+          actions: /* @__PURE__ */ jsx83(Button, { small: true, href: url`/audit?user=${user2.user}`, children: "Audit log" }),
+          children: /* @__PURE__ */ jsx83(
             Facts,
             {
               items: [
@@ -7855,29 +8117,29 @@ function UserDetails({ user: user2 }) {
         }
       )
     ] }),
-    /* @__PURE__ */ jsx81(Tokens, { user: user2.user })
+    /* @__PURE__ */ jsx83(Tokens, { user: user2.user })
   ] });
 }
 function UserPage({ name }) {
   const resource = useUsers();
   const user2 = resource.data?.users.find(({ user: user3 }) => shortName(user3) === shortName(name));
-  return /* @__PURE__ */ jsxs74(Fragment61, { children: [
-    /* @__PURE__ */ jsx81(
+  return /* @__PURE__ */ jsxs76(Fragment63, { children: [
+    /* @__PURE__ */ jsx83(
       PageHeader,
       {
         title: shortName(name),
         back: { label: "Users", href: "/access" },
-        badges: user2 && /* @__PURE__ */ jsx81(State, { user: user2 }),
+        badges: user2 && /* @__PURE__ */ jsx83(State, { user: user2 }),
         description: user2?.settings?.full_name,
-        children: user2 && /* @__PURE__ */ jsx81(ActionBar, { actions: userActions(user2) })
+        children: user2 && /* @__PURE__ */ jsx83(ActionBar, { actions: userActions(user2) })
       }
     ),
-    /* @__PURE__ */ jsx81(Loaded, { from: resource, children: () => user2 ? /* @__PURE__ */ jsx81(UserDetails, { user: user2 }) : /* @__PURE__ */ jsx81(Empty, { icon: Users2, title: "There is no such user" }) })
+    /* @__PURE__ */ jsx83(Loaded, { from: resource, children: () => user2 ? /* @__PURE__ */ jsx83(UserDetails, { user: user2 }) : /* @__PURE__ */ jsx83(Empty, { icon: Users2, title: "There is no such user" }) })
   ] });
 }
 
 // src/screens/cluster/index.tsx
-import { jsx as jsx82 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx84 } from "./lib-preact-3d10af82.js";
 var page = (path, needs, render2, nav) => ({
   path,
   render: render2,
@@ -7894,33 +8156,33 @@ var infrastructure = entryIn("Infrastructure");
 var administration = entryIn("Administration");
 var cluster = {
   routes: [
-    page("/nodes", "viewer", () => /* @__PURE__ */ jsx82(NodeList, {}), infrastructure(40, "Nodes", Server2)),
-    page("/nodes/:name/:tab?", "viewer", ({ name = "", tab }) => /* @__PURE__ */ jsx82(NodePage, { name, tab }, name)),
+    page("/nodes", "viewer", () => /* @__PURE__ */ jsx84(NodeList, {}), infrastructure(40, "Nodes", Server2)),
+    page("/nodes/:name/:tab?", "viewer", ({ name = "", tab }) => /* @__PURE__ */ jsx84(NodePage, { name, tab }, name)),
     page(
       "/ha/:tab?",
       "viewer",
-      ({ tab }) => /* @__PURE__ */ jsx82(HaPage, { tab }),
+      ({ tab }) => /* @__PURE__ */ jsx84(HaPage, { tab }),
       infrastructure(41, "High availability", ShieldCheck6)
     ),
-    page("/storage", "viewer", () => /* @__PURE__ */ jsx82(PoolList, {}), infrastructure(42, "Storage", HardDrive4)),
-    page("/storage/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx82(PoolPage, { name }, name)),
-    page("/networks", "viewer", () => /* @__PURE__ */ jsx82(NetworkList, {}), infrastructure(43, "Networks", Network2)),
-    page("/networks/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx82(NetworkPage, { name }, name)),
-    page("/firewall", "viewer", () => /* @__PURE__ */ jsx82(FirewallPage, {}), infrastructure(44, "Firewall", BrickWall2)),
-    page("/access", "Users.List", () => /* @__PURE__ */ jsx82(UserList, {}), administration(50, "Users and access", Users3)),
-    page("/access/users/:name", "Users.List", ({ name = "" }) => /* @__PURE__ */ jsx82(UserPage, { name }, name)),
-    page("/access/groups", "Users.List", () => /* @__PURE__ */ jsx82(GroupList, {})),
-    page("/access/realms", "Users.List", () => /* @__PURE__ */ jsx82(RealmList, {})),
-    page("/history", "viewer", () => /* @__PURE__ */ jsx82(HistoryPage, {}), administration(51, "History", History2)),
-    page("/audit", "Audit.List", () => /* @__PURE__ */ jsx82(AuditPage, {}), administration(52, "Audit log", ScrollText2)),
+    page("/storage", "viewer", () => /* @__PURE__ */ jsx84(PoolList, {}), infrastructure(42, "Storage", HardDrive4)),
+    page("/storage/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx84(PoolPage, { name }, name)),
+    page("/networks", "viewer", () => /* @__PURE__ */ jsx84(NetworkList, {}), infrastructure(43, "Networks", Network2)),
+    page("/networks/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx84(NetworkPage, { name }, name)),
+    page("/firewall", "viewer", () => /* @__PURE__ */ jsx84(FirewallPage, {}), infrastructure(44, "Firewall", BrickWall2)),
+    page("/access", "Users.List", () => /* @__PURE__ */ jsx84(UserList, {}), administration(50, "Users and access", Users3)),
+    page("/access/users/:name", "Users.List", ({ name = "" }) => /* @__PURE__ */ jsx84(UserPage, { name }, name)),
+    page("/access/groups", "Users.List", () => /* @__PURE__ */ jsx84(GroupList, {})),
+    page("/access/realms", "Users.List", () => /* @__PURE__ */ jsx84(RealmList, {})),
+    page("/history", "viewer", () => /* @__PURE__ */ jsx84(HistoryPage, {}), administration(51, "History", History2)),
+    page("/audit", "Audit.List", () => /* @__PURE__ */ jsx84(AuditPage, {}), administration(52, "Audit log", ScrollText2)),
     page(
       "/settings/:tab?",
       "viewer",
-      ({ tab }) => /* @__PURE__ */ jsx82(SettingsPage, { tab }),
+      ({ tab }) => /* @__PURE__ */ jsx84(SettingsPage, { tab }),
       administration(53, "Settings", Settings)
     ),
-    { path: "/reference", render: () => /* @__PURE__ */ jsx82(ReferencePage, {}), nav: administration(54, "API reference", BookOpen) },
-    { path: "/account", render: () => /* @__PURE__ */ jsx82(AccountPage, {}) }
+    { path: "/reference", render: () => /* @__PURE__ */ jsx84(ReferencePage, {}), nav: administration(54, "API reference", BookOpen) },
+    { path: "/account", render: () => /* @__PURE__ */ jsx84(AccountPage, {}) }
   ],
   actions: ({ nodes }) => [
     ...nodes.flatMap(nodeActions),
@@ -7932,26 +8194,247 @@ var cluster = {
   ]
 };
 
+// src/screens/guide/lan.tsx
+import { jsx as jsx85, jsxs as jsxs77 } from "./lib-preact-3d10af82.js";
+var POLL_MS3 = 5e3;
+var OUTWARD = ["ethernet", "bond", "vlan"];
+function useHosts(members) {
+  const paths = can("HostNetworks.Show") ? members.map(({ name }) => url`/nodes/${name}/network`) : [];
+  const answers = useResources(paths, { everyMs: POLL_MS3 });
+  return members.map((member, index) => ({ ...member, ...answers[index] }));
+}
+function interfacesOf(host, test) {
+  const own = host.api_address.replace(/^\[|\]?:\d+$/g, "");
+  const rank = (it) => Number(it.addresses.some((address) => address.startsWith(`${own}/`)));
+  return (host.data?.interfaces ?? []).filter(test).sort((a, b) => rank(b) - rank(a));
+}
+function bridgesOf(host) {
+  if (!host.data || isOpen(host.data)) return [];
+  const masters = host.data.interfaces.filter((it) => OUTWARD.includes(it.kind)).map((it) => it.master);
+  return interfacesOf(host, (it) => it.kind === "bridge" && masters.includes(it.name)).map((it) => it.name);
+}
+var connects = (network, host) => !!(network.uplinks[host.name] ?? network.uplink) || bridgesOf(host).includes(network.bridge);
+var lanOf = (networks, hosts) => networks.find((network) => !isOverlay(network) && hosts.every((host) => !host.data || connects(network, host)));
+function HostRow({ host, wanted }) {
+  const { name, data, error } = host;
+  const [nic] = interfacesOf(host, (it) => it.addresses.length > 0);
+  const ready = bridgesOf(host).find((it) => it === wanted);
+  const state = () => {
+    if (!data) return error?.message ?? "Checking\u2026";
+    if (data.change === "pending") return `The change is rolled back in ${data.seconds_left} s unless you confirm it.`;
+    if (isOpen(data)) return "A network change is being applied.";
+    if (ready) return `\`${ready}\` is ready.`;
+    const lack = wanted ? `No NIC is in a bridge named \`${wanted}\`.` : "No NIC is in a bridge.";
+    return data.change === "rolled-back" ? `${lack} The last change was rolled back.` : lack;
+  };
+  const actions2 = data?.change === "pending" ? decide(data) : data && nic && !ready ? [bridge(data, nic)] : [];
+  return /* @__PURE__ */ jsxs77("div", { class: "row wrap small-text", role: "group", "aria-label": `Bridge of ${name}`, children: [
+    /* @__PURE__ */ jsx85("a", { class: "name", href: url`/nodes/${name}/network`, children: name }),
+    /* @__PURE__ */ jsx85("span", { children: /* @__PURE__ */ jsx85(Prose, { text: state() }) }),
+    actions2.map((action2) => /* @__PURE__ */ jsx85(ActionButton, { small: true, action: action2 }, action2.label))
+  ] });
+}
+function lanStep(networks, hosts) {
+  const lan = lanOf(networks, hosts);
+  const overlays = networks.filter(isOverlay).map((network) => network.bridge);
+  const found = hosts.flatMap(bridgesOf).filter((name) => !overlays.includes(name));
+  const named2 = networks.find((network) => !isOverlay(network) && found.includes(network.bridge));
+  const wanted = named2?.bridge ?? found[0];
+  const preset = { name: networks.some(({ name }) => name === "lan") ? "" : "lan", bridge: wanted ?? "br0" };
+  return {
+    title: "Put VMs on the LAN",
+    needs: "Storage.CreateNetwork",
+    done: hosts.some((host) => !host.data && !host.error) ? void 0 : !!lan,
+    text: lan ? `VMs on the network \`${lan.name}\` reach your switch through \`${lan.bridge}\`.` : named2 ? `The network \`${named2.name}\` needs the bridge \`${named2.bridge}\` on every node.` : "VMs share a node's NIC through a bridge. Give every node the same bridge, then create a network on it.",
+    details: hosts.map((host) => /* @__PURE__ */ jsx85(HostRow, { host, wanted }, host.name)),
+    control: (style) => /* @__PURE__ */ jsx85(ActionButton, { ...style, action: createNetwork(preset) })
+  };
+}
+
+// src/screens/guide/steps.tsx
+import { Plus as Plus14 } from "./lib-lucide-a0a83696.js";
+import { jsx as jsx86 } from "./lib-preact-3d10af82.js";
+var VOTERS = 3;
+var sharedPool = (pools) => pools.find((pool) => {
+  const kind = KINDS6[pool.kind];
+  return kind?.shared && !("unfenced" in kind);
+});
+function nodesStep(members) {
+  const done = members.filter((member) => member.voter).length >= VOTERS;
+  const has = `The cluster has ${plural(members.length, "node")}: ${someOf(members.map(({ name }) => name))}.`;
+  const advice = members.length < VOTERS ? "Failover needs three, of which one can be a witness. Each new node needs its own token." : "Fewer than three of them vote so far.";
+  return {
+    title: "Add nodes",
+    needs: "Membership.CreateToken",
+    done,
+    text: done ? has : `${has} ${advice}`,
+    control: (style) => /* @__PURE__ */ jsx86(ActionButton, { ...style, action: joinNode() })
+  };
+}
+function poolStep(pools, hosts) {
+  const alone = hosts < 2;
+  const pool = sharedPool(pools) ?? (alone ? pools[0] : void 0);
+  const name = alone ? "local" : "data";
+  const preset = {
+    name: pools.some((it) => it.name === name) ? "" : name,
+    ...alone && { kind: "local-dir", texts: { path: "/var/lib/holdfast/pools/local" }, create: true }
+  };
+  const advice = alone ? "Add nodes first if you want a replicated pool. VMs in a local pool cannot fail over." : "A replicated pool keeps each disk on two nodes, so that VMs can fail over. NFS, Ceph or a shared LUN also work.";
+  return {
+    title: "Create a pool",
+    needs: "Storage.CreatePool",
+    done: !!pool,
+    text: pool ? `VMs can keep their disks in \`${pool.name}\` (${KINDS6[pool.kind]?.label ?? pool.kind}).` : advice,
+    control: (style) => /* @__PURE__ */ jsx86(ActionButton, { ...style, action: createPool({ preset, stay: true }) })
+  };
+}
+function vmStep(all, pool, lan, ha) {
+  const vms2 = all.filter((vm) => !vm.template);
+  const highlyAvailable = vms2.filter((vm) => vm.ha).length;
+  const done = (ha ? highlyAvailable : vms2.length) > 0;
+  const has = `The cluster has ${plural(vms2.length, "VM")}, ${highlyAvailable} with high availability.`;
+  const advice = pool ? "Start from a cloud image, an ISO or a VM of another hypervisor." : "A VM needs a pool first.";
+  const href = withQuery(CREATE_PAGE, { pool: pool?.name, network: lan?.name, ha });
+  return {
+    title: "Create a VM",
+    needs: "Vms.Create",
+    done,
+    text: done ? has : vms2.length > 0 ? `${has} Turn it on for a VM, or create another.` : advice,
+    control: (style) => !!pool && !readOnly.value && /* @__PURE__ */ jsx86(Button, { ...style, icon: Plus14, href, children: "Create VM" })
+  };
+}
+function backupStep(repos, jobs) {
+  const job = jobs.find(({ settings: it, selected_vms }) => it && !it.disabled && (it.all || selected_vms.length > 0));
+  const preset = {
+    name: jobs.some(({ name }) => name === "nightly") ? "" : "nightly",
+    all: true,
+    configuration: true,
+    keep: { ...KEEP_ALL, daily: 7, weekly: 4 }
+  };
+  const advice = repos.length > 0 ? "No job backs up VMs yet. Create one that runs every night." : "Add a repository outside the cluster: an S3, SFTP or REST server, or a directory that all nodes mount.";
+  return {
+    title: "Set up backups",
+    needs: "Backups.CreateJob",
+    done: !!job,
+    text: job?.settings ? `The job \`${job.name}\` backs up VMs to \`${job.settings.repo}\`.` : advice,
+    control: (style) => /* @__PURE__ */ jsx86(ActionButton, { ...style, action: repos.length > 0 ? setJob(void 0, preset) : createRepo() })
+  };
+}
+
+// src/screens/guide/visibility.ts
+import { signal as signal10 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect17, useMemo as useMemo7 } from "./lib-preact-3d10af82.js";
+var changes = signal10(0);
+var key = () => `holdfast-guide:${session.peek()?.cluster ?? ""}:${session.peek()?.user ?? ""}`;
+function setPinned(pinned) {
+  localStorage.setItem(key(), pinned ? "open" : "closed");
+  changes.value++;
+}
+var mayUseGuide = () => can("operator");
+function usePinned() {
+  const [pools, vms2] = [usePools().data?.pools, useVms().data?.vms];
+  const stored2 = useMemo7(() => localStorage.getItem(key()), [changes.value]);
+  const opens = !stored2 && can("Storage.CreatePool") && pools?.length === 0 && vms2?.length === 0;
+  useEffect17(() => {
+    if (opens) setPinned(true);
+  }, [opens]);
+  return mayUseGuide() && (opens || stored2 === "open");
+}
+
+// src/screens/guide/guide.tsx
+import { Fragment as Fragment64, jsx as jsx87, jsxs as jsxs78 } from "./lib-preact-3d10af82.js";
+function StepRow({ step, isNext }) {
+  const { title, done, text, details, control } = step;
+  return /* @__PURE__ */ jsxs78("li", { class: "centered", "aria-label": title, "aria-current": isNext ? "step" : void 0, children: [
+    /* @__PURE__ */ jsx87("span", { class: "status-slot", children: done !== void 0 && /* @__PURE__ */ jsx87(Status, { state: done ? "done" : "", label: done ? "Done" : "To do" }) }),
+    /* @__PURE__ */ jsxs78("div", { class: "grow stack tight", children: [
+      /* @__PURE__ */ jsx87("strong", { children: title }),
+      /* @__PURE__ */ jsx87("p", { class: "hint", children: done === void 0 ? "Checking\u2026" : /* @__PURE__ */ jsx87(Prose, { text }) }),
+      done === false && details
+    ] }),
+    done === false && control({ variant: isNext ? "primary" : void 0 })
+  ] });
+}
+function SelfTest({ pool }) {
+  return /* @__PURE__ */ jsxs78("li", { class: "centered", "aria-label": "Test the cluster", children: [
+    /* @__PURE__ */ jsx87("span", { class: "status-slot", children: /* @__PURE__ */ jsx87(Status, { state: "", label: "Optional" }) }),
+    /* @__PURE__ */ jsxs78("div", { class: "grow stack tight", children: [
+      /* @__PURE__ */ jsx87("strong", { children: "Test the cluster" }),
+      /* @__PURE__ */ jsxs78("p", { class: "hint", children: [
+        "This command boots test VMs, checks and migrates them, and removes them. Run it as root on a node that has the package ",
+        /* @__PURE__ */ jsx87("code", { children: "holdfast-guest" }),
+        "."
+      ] }),
+      /* @__PURE__ */ jsx87(CodeBlock, { text: clusterctl("node", "selftest", option("--pool", pool)), copyLabel: "Copy self-test command" })
+    ] })
+  ] });
+}
+function Steps2() {
+  const status = useResource("/cluster", { everyMs: 5e3 });
+  const [pools, networks, vms2, repos, jobs] = [usePools(), useNetworks(), useVms(), useRepos(), useJobs()];
+  const members = status.data?.members.flatMap(({ member }) => member ? [member] : []) ?? [];
+  const hosts = useHosts(members.filter((member) => !member.witness));
+  if (!status.data || !pools.data || !networks.data || !vms2.data || !repos.data || !jobs.data) {
+    const error = [status, pools, networks, vms2, repos, jobs].find((source) => !source.data && source.error)?.error;
+    return /* @__PURE__ */ jsx87("div", { class: "card-body", children: error ? /* @__PURE__ */ jsx87(ErrorNotice, { error }) : /* @__PURE__ */ jsx87(Loading, {}) });
+  }
+  const shared = sharedPool(pools.data.pools);
+  const pool = shared ?? pools.data.pools[0];
+  const ha = !!shared && hosts.length > 1 && members.length >= VOTERS;
+  const steps = [
+    nodesStep(members),
+    poolStep(pools.data.pools, hosts.length),
+    lanStep(networks.data.networks, hosts),
+    vmStep(vms2.data.vms, pool, lanOf(networks.data.networks, hosts), ha),
+    backupStep(repos.data.repos, jobs.data.jobs)
+  ].filter((step) => can(step.needs));
+  const next = steps.find((step) => !step.done);
+  return /* @__PURE__ */ jsxs78("ol", { class: "list", "aria-label": "Setup steps", children: [
+    steps.map((step) => /* @__PURE__ */ jsx87(StepRow, { step, isNext: step === next }, step.title)),
+    can("admin") && /* @__PURE__ */ jsx87(SelfTest, { pool: pool?.name })
+  ] });
+}
+function PinnedGuide() {
+  if (!usePinned()) return null;
+  return /* @__PURE__ */ jsx87(
+    Card,
+    {
+      title: "Set up the cluster",
+      description: "If you dismiss this, you find it under Setup guide.",
+      flush: true,
+      actions: /* @__PURE__ */ jsx87(Button, { small: true, onClick: () => setPinned(false), children: "Dismiss guide" }),
+      children: /* @__PURE__ */ jsx87(Steps2, {})
+    }
+  );
+}
+function GuidePage() {
+  const pinned = usePinned();
+  return /* @__PURE__ */ jsxs78(Fragment64, { children: [
+    /* @__PURE__ */ jsx87(PageHeader, { title: "Setup guide", description: "From a new node to a highly available VM with backups.", children: /* @__PURE__ */ jsx87(Button, { onClick: () => setPinned(!pinned), children: pinned ? "Hide from the overview" : "Show on the overview" }) }),
+    /* @__PURE__ */ jsx87(Card, { flush: true, children: /* @__PURE__ */ jsx87(Steps2, {}) })
+  ] });
+}
+
 // src/screens/overview/overview.tsx
-import { CircleCheck as CircleCheck3, ListChecks, Lock, Plus as Plus14 } from "./lib-lucide-a0a83696.js";
-import { useState as useState19 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment62, jsx as jsx83, jsxs as jsxs75 } from "./lib-preact-3d10af82.js";
+import { CircleCheck as CircleCheck3, ListChecks, Lock, Plus as Plus15 } from "./lib-lucide-a0a83696.js";
+import { useState as useState20 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment65, jsx as jsx88, jsxs as jsxs79 } from "./lib-preact-3d10af82.js";
 var FIRST_FINDINGS = 5;
 var RECENT_TASKS = 5;
-function Findings({ found }) {
-  const [all, setAll] = useState19(false);
-  return /* @__PURE__ */ jsxs75("ul", { class: "list", children: [
+function Findings2({ found }) {
+  const [all, setAll] = useState20(false);
+  return /* @__PURE__ */ jsxs79("ul", { class: "list", children: [
     (all ? found : found.slice(0, FIRST_FINDINGS)).map(({ tone, title, detail, href }) => {
       const Icon = TONE_ICONS[tone];
-      return /* @__PURE__ */ jsxs75("li", { children: [
-        /* @__PURE__ */ jsx83(Icon, { class: `toned tone-${tone}` }),
-        /* @__PURE__ */ jsxs75("div", { class: "grow", children: [
-          /* @__PURE__ */ jsx83("a", { class: "name", href, children: title }),
-          /* @__PURE__ */ jsx83("p", { class: "hint", children: /* @__PURE__ */ jsx83(Prose, { text: detail }) })
+      return /* @__PURE__ */ jsxs79("li", { children: [
+        /* @__PURE__ */ jsx88(Icon, { class: `toned tone-${tone}` }),
+        /* @__PURE__ */ jsxs79("div", { class: "grow", children: [
+          /* @__PURE__ */ jsx88("a", { class: "name", href, children: title }),
+          /* @__PURE__ */ jsx88("p", { class: "hint", children: /* @__PURE__ */ jsx88(Prose, { text: detail }) })
         ] })
       ] }, title + (detail ?? ""));
     }),
-    !all && found.length > FIRST_FINDINGS && /* @__PURE__ */ jsx83("li", { children: /* @__PURE__ */ jsxs75(Button, { small: true, onClick: () => setAll(true), children: [
+    !all && found.length > FIRST_FINDINGS && /* @__PURE__ */ jsx88("li", { children: /* @__PURE__ */ jsxs79(Button, { small: true, onClick: () => setAll(true), children: [
       "Show all ",
       found.length
     ] }) })
@@ -7963,9 +8446,9 @@ function Overview() {
   const [vms2, nodes, pools, ha, tasks] = [useVms(), useNodes(USAGE_MS), usePools(), useHa(), useTasks()];
   const jobs = useJobs().data?.jobs;
   if (!can("viewer", "any")) {
-    return /* @__PURE__ */ jsxs75(Fragment62, { children: [
-      /* @__PURE__ */ jsx83(PageHeader, { title: "Overview" }),
-      /* @__PURE__ */ jsx83(Card, { children: /* @__PURE__ */ jsx83(Empty, { icon: Lock, title: "You have no access yet", children: "Ask an administrator for a role, or for a grant on your VMs." }) })
+    return /* @__PURE__ */ jsxs79(Fragment65, { children: [
+      /* @__PURE__ */ jsx88(PageHeader, { title: "Overview" }),
+      /* @__PURE__ */ jsx88(Card, { children: /* @__PURE__ */ jsx88(Empty, { icon: Lock, title: "You have no access yet", children: "Ask an administrator for a role, or for a grant on your VMs." }) })
     ] });
   }
   const found = findings({
@@ -7977,36 +8460,37 @@ function Overview() {
   const loading = sources.some((source) => !source.data && !source.error);
   const uncertain = readOnly.value || !connected.value || sources.some((source) => source.error);
   const online = nodes.data?.nodes.filter((node) => node.state === "online").length;
-  const health = readOnly.value ? /* @__PURE__ */ jsx83(Status, { state: "failed", label: "No quorum" }) : found[0] ? /* @__PURE__ */ jsx83(Status, { state: "", tone: found[0].tone, label: plural(found.length, "issue") }) : !loading && !uncertain && /* @__PURE__ */ jsx83(Status, { state: "ok", label: "Healthy" });
-  return /* @__PURE__ */ jsxs75(Fragment62, { children: [
-    /* @__PURE__ */ jsx83(
+  const health = readOnly.value ? /* @__PURE__ */ jsx88(Status, { state: "failed", label: "No quorum" }) : found[0] ? /* @__PURE__ */ jsx88(Status, { state: "", tone: found[0].tone, label: plural(found.length, "issue") }) : !loading && !uncertain && /* @__PURE__ */ jsx88(Status, { state: "ok", label: "Healthy" });
+  return /* @__PURE__ */ jsxs79(Fragment65, { children: [
+    /* @__PURE__ */ jsx88(
       PageHeader,
       {
         title: "Overview",
         badges: health,
         description: wholeCluster && nodes.data && !readOnly.value ? `Cluster ${me?.cluster ?? ""} \xB7 ${online ?? 0} of ${plural(nodes.data.nodes.length, "node")} online` : `Cluster ${me?.cluster ?? ""}`,
-        children: !readOnly.value && (can("Vms.Create") || !!me?.create_tags.length) && /* @__PURE__ */ jsx83(Button, { variant: "primary", icon: Plus14, href: "/create", children: "Create VM" })
+        children: !readOnly.value && (can("Vms.Create") || !!me?.create_tags.length) && /* @__PURE__ */ jsx88(Button, { variant: "primary", icon: Plus15, href: CREATE_PAGE, children: "Create VM" })
       }
     ),
-    /* @__PURE__ */ jsxs75("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx83(VmCount, { vms: vms2.data?.vms }),
-      wholeCluster && /* @__PURE__ */ jsx83(ClusterCapacity, { nodes: nodes.data?.nodes ?? [], pools: pools.data?.pools ?? [] }),
-      me?.quota && /* @__PURE__ */ jsx83(QuotaUse, { quota: me.quota, used: me.used })
+    /* @__PURE__ */ jsx88(PinnedGuide, {}),
+    /* @__PURE__ */ jsxs79("div", { class: "grid small", children: [
+      /* @__PURE__ */ jsx88(VmCount, { vms: vms2.data?.vms }),
+      wholeCluster && /* @__PURE__ */ jsx88(ClusterCapacity, { nodes: nodes.data?.nodes ?? [], pools: pools.data?.pools ?? [] }),
+      me?.quota && /* @__PURE__ */ jsx88(QuotaUse, { quota: me.quota, used: me.used })
     ] }),
-    /* @__PURE__ */ jsxs75("div", { class: wholeCluster ? "split" : "stack", children: [
-      /* @__PURE__ */ jsxs75("div", { class: "stack", children: [
-        /* @__PURE__ */ jsx83(Card, { title: "Needs attention", flush: true, children: found.length > 0 ? /* @__PURE__ */ jsx83(Findings, { found }) : loading ? /* @__PURE__ */ jsx83(Loading, {}) : uncertain ? /* @__PURE__ */ jsx83(Empty, { icon: TONE_ICONS.warn, tone: "warn", title: "The current state is not known", children: sources.find((source) => source.error)?.error?.message }) : /* @__PURE__ */ jsx83(Empty, { icon: CircleCheck3, tone: "ok", title: "Nothing needs attention", children: wholeCluster ? "Nodes, VMs, pools and HA report no problems." : "Your VMs report no problems." }) }),
-        wholeCluster && /* @__PURE__ */ jsx83(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx83(Loaded, { from: nodes, children: (list) => /* @__PURE__ */ jsx83(NodeTable, { nodes: list.nodes }) }) })
+    /* @__PURE__ */ jsxs79("div", { class: wholeCluster ? "split" : "stack", children: [
+      /* @__PURE__ */ jsxs79("div", { class: "stack", children: [
+        /* @__PURE__ */ jsx88(Card, { title: "Needs attention", flush: true, children: found.length > 0 ? /* @__PURE__ */ jsx88(Findings2, { found }) : loading ? /* @__PURE__ */ jsx88(Loading, {}) : uncertain ? /* @__PURE__ */ jsx88(Empty, { icon: TONE_ICONS.warn, tone: "warn", title: "The current state is not known", children: sources.find((source) => source.error)?.error?.message }) : /* @__PURE__ */ jsx88(Empty, { icon: CircleCheck3, tone: "ok", title: "Nothing needs attention", children: wholeCluster ? "Nodes, VMs, pools and HA report no problems." : "Your VMs report no problems." }) }),
+        wholeCluster && /* @__PURE__ */ jsx88(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx88(Loaded, { from: nodes, children: (list) => /* @__PURE__ */ jsx88(NodeTable, { nodes: list.nodes }) }) })
       ] }),
-      can("Monitoring.ListLosses") && /* @__PURE__ */ jsx83(Losses, {})
+      can("Monitoring.ListLosses") && /* @__PURE__ */ jsx88(Losses, {})
     ] }),
-    /* @__PURE__ */ jsx83(
+    /* @__PURE__ */ jsx88(
       Card,
       {
         title: "Recent tasks",
         flush: true,
-        actions: /* @__PURE__ */ jsx83(Button, { small: true, href: "/tasks", children: "View all" }),
-        children: /* @__PURE__ */ jsx83(Loaded, { from: tasks, children: (list) => list.tasks.length > 0 ? /* @__PURE__ */ jsx83(TaskTable, { tasks: list.tasks.slice(0, RECENT_TASKS) }) : /* @__PURE__ */ jsx83(Empty, { icon: ListChecks, title: "No tasks yet" }) })
+        actions: /* @__PURE__ */ jsx88(Button, { small: true, href: "/tasks", children: "View all" }),
+        children: /* @__PURE__ */ jsx88(Loaded, { from: tasks, children: (list) => list.tasks.length > 0 ? /* @__PURE__ */ jsx88(TaskTable, { tasks: list.tasks.slice(0, RECENT_TASKS) }) : /* @__PURE__ */ jsx88(Empty, { icon: ListChecks, title: "No tasks yet" }) })
       }
     )
   ] });
@@ -8016,7 +8500,7 @@ function Overview() {
 import { ListChecks as ListChecks2, SearchX as SearchX2 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/tasks/unfinished.tsx
-import { jsx as jsx84 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx89 } from "./lib-preact-3d10af82.js";
 function resolve(task, forget) {
   const label = forget ? "Forget" : "Resolve";
   const cleanup = task.pending.join(", ") || "nothing";
@@ -8039,7 +8523,7 @@ var COLUMNS18 = [
   {
     title: "Actions",
     right: true,
-    cell: (task) => /* @__PURE__ */ jsx84(ActionMenu, { label: `Actions for task ${task.task_id}`, actions: [resolve(task, false), resolve(task, true)] })
+    cell: (task) => /* @__PURE__ */ jsx89(ActionMenu, { label: `Actions for task ${task.task_id}`, actions: [resolve(task, false), resolve(task, true)] })
   }
 ];
 function Unfinished() {
@@ -8047,41 +8531,41 @@ function Unfinished() {
   const { data } = useResource(path, { everyMs: 5e3 });
   const rows = data?.operations.filter((task) => task.note) ?? [];
   if (rows.length === 0) return null;
-  return /* @__PURE__ */ jsx84(Card, { title: "Unfinished operations", flush: true, children: /* @__PURE__ */ jsx84(Table, { label: "Unfinished operations", rows, columns: COLUMNS18, rowKey: (task) => task.id, sortBy: "Task" }) });
+  return /* @__PURE__ */ jsx89(Card, { title: "Unfinished operations", flush: true, children: /* @__PURE__ */ jsx89(Table, { label: "Unfinished operations", rows, columns: COLUMNS18, rowKey: (task) => task.id, sortBy: "Task" }) });
 }
 
 // src/screens/tasks/list.tsx
-import { Fragment as Fragment63, jsx as jsx85, jsxs as jsxs76 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment66, jsx as jsx90, jsxs as jsxs80 } from "./lib-preact-3d10af82.js";
 var LIMIT3 = 1e3;
 var STATES2 = ["", "running", "failed", "done"].map((value) => ({ value, label: capitalize(value || "all") }));
 function TaskList() {
   const resource = useTasks(LIMIT3);
   const state = query("state");
   const words2 = query("q").toLowerCase().split(/\s+/);
-  return /* @__PURE__ */ jsxs76(Fragment63, { children: [
-    /* @__PURE__ */ jsx85(PageHeader, { title: "Tasks", description: "Running and recent work on all nodes." }),
-    /* @__PURE__ */ jsx85(Unfinished, {}),
-    /* @__PURE__ */ jsxs76("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsx85(SearchBox, { label: "Filter tasks", value: query("q"), onChange: (text) => setQuery("q", text) }),
-      /* @__PURE__ */ jsx85(Segmented, { label: "State", options: STATES2, value: state, onChange: (value) => setQuery("state", value) })
+  return /* @__PURE__ */ jsxs80(Fragment66, { children: [
+    /* @__PURE__ */ jsx90(PageHeader, { title: "Tasks", description: "Running and recent work on all nodes." }),
+    /* @__PURE__ */ jsx90(Unfinished, {}),
+    /* @__PURE__ */ jsxs80("div", { class: "row wrap", children: [
+      /* @__PURE__ */ jsx90(SearchBox, { label: "Filter tasks", value: query("q"), onChange: (text) => setQuery("q", text) }),
+      /* @__PURE__ */ jsx90(Segmented, { label: "State", options: STATES2, value: state, onChange: (value) => setQuery("state", value) })
     ] }),
-    /* @__PURE__ */ jsx85(Card, { flush: true, children: /* @__PURE__ */ jsx85(Loaded, { from: resource, children: ({ tasks }) => {
+    /* @__PURE__ */ jsx90(Card, { flush: true, children: /* @__PURE__ */ jsx90(Loaded, { from: resource, children: ({ tasks }) => {
       const shown2 = tasks.filter((task) => {
         const text = [taskTitle(task), task.task_id, task.kind, task.node, task.user, task.error].join(" ").toLowerCase();
         return (!state || task.state === state) && words2.every((word) => text.includes(word));
       });
-      if (shown2.length > 0) return /* @__PURE__ */ jsx85(TaskTable, { tasks: shown2 });
+      if (shown2.length > 0) return /* @__PURE__ */ jsx90(TaskTable, { tasks: shown2 });
       if (tasks.length > 0)
-        return /* @__PURE__ */ jsx85(Empty, { icon: SearchX2, title: "No task matches", children: "Change the filter or the state." });
-      return /* @__PURE__ */ jsx85(Empty, { icon: ListChecks2, title: "No tasks yet", children: "Starts, migrations and other work that takes time appear here with their logs." });
+        return /* @__PURE__ */ jsx90(Empty, { icon: SearchX2, title: "No task matches", children: "Change the filter or the state." });
+      return /* @__PURE__ */ jsx90(Empty, { icon: ListChecks2, title: "No tasks yet", children: "Starts, migrations and other work that takes time appear here with their logs." });
     } }) })
   ] });
 }
 
 // src/screens/tasks/task.tsx
 import { CircleX } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment64, jsx as jsx86, jsxs as jsxs77 } from "./lib-preact-3d10af82.js";
-var cancel = (task) => action({
+import { Fragment as Fragment67, jsx as jsx91, jsxs as jsxs81 } from "./lib-preact-3d10af82.js";
+var cancel2 = (task) => action({
   label: "Cancel task",
   title: `Cancel task ${task.task_id}`,
   icon: CircleX,
@@ -8094,8 +8578,8 @@ var cancel = (task) => action({
   run: () => api.post(url`/tasks/${task.task_id}/cancel`).then(() => void 0)
 });
 function Subject({ task: { kind, subject } }) {
-  if (kind.startsWith("vm.") && kind !== "vm.delete") return /* @__PURE__ */ jsx86("a", { href: url`/vms/${subject}`, children: subject });
-  return /^(node|ha)\./.test(kind) ? /* @__PURE__ */ jsx86("a", { href: url`/nodes/${subject}`, children: subject }) : /* @__PURE__ */ jsx86(Fragment64, { children: subject });
+  if (kind.startsWith("vm.") && kind !== "vm.delete") return /* @__PURE__ */ jsx91("a", { href: url`/vms/${subject}`, children: subject });
+  return /^(node|ha)\./.test(kind) ? /* @__PURE__ */ jsx91("a", { href: url`/nodes/${subject}`, children: subject }) : /* @__PURE__ */ jsx91(Fragment67, { children: subject });
 }
 function indented(json) {
   try {
@@ -8107,50 +8591,50 @@ function indented(json) {
 function TaskPage({ id }) {
   const resource = useResource(url`/tasks/${id}`);
   const known = resource.data;
-  return /* @__PURE__ */ jsxs77(Fragment64, { children: [
-    /* @__PURE__ */ jsx86(
+  return /* @__PURE__ */ jsxs81(Fragment67, { children: [
+    /* @__PURE__ */ jsx91(
       PageHeader,
       {
         title: known ? taskTitle(known) : `Task ${id}`,
         back: { label: "Tasks", href: "/tasks" },
-        badges: known && /* @__PURE__ */ jsx86(Status, { state: known.state }),
-        children: known && /* @__PURE__ */ jsx86(ActionBar, { actions: [cancel(known)] })
+        badges: known && /* @__PURE__ */ jsx91(Status, { state: known.state }),
+        children: known && /* @__PURE__ */ jsx91(ActionBar, { actions: [cancel2(known)] })
       }
     ),
-    /* @__PURE__ */ jsx86(Loaded, { from: resource, children: (task) => /* @__PURE__ */ jsxs77("div", { class: "split", children: [
-      /* @__PURE__ */ jsx86(Card, { title: "Log", children: /* @__PURE__ */ jsx86(TaskLog, { id }) }),
-      /* @__PURE__ */ jsxs77("div", { class: "stack", children: [
-        /* @__PURE__ */ jsxs77(Card, { title: "Details", children: [
-          /* @__PURE__ */ jsx86(
+    /* @__PURE__ */ jsx91(Loaded, { from: resource, children: (task) => /* @__PURE__ */ jsxs81("div", { class: "split", children: [
+      /* @__PURE__ */ jsx91(Card, { title: "Log", children: /* @__PURE__ */ jsx91(TaskLog, { id }) }),
+      /* @__PURE__ */ jsxs81("div", { class: "stack", children: [
+        /* @__PURE__ */ jsxs81(Card, { title: "Details", children: [
+          /* @__PURE__ */ jsx91(
             Facts,
             {
               items: [
-                ["ID", /* @__PURE__ */ jsx86("code", { children: task.task_id })],
-                ["Kind", /* @__PURE__ */ jsx86("code", { children: task.kind })],
-                ["Subject", /* @__PURE__ */ jsx86(Subject, { task })],
+                ["ID", /* @__PURE__ */ jsx91("code", { children: task.task_id })],
+                ["Kind", /* @__PURE__ */ jsx91("code", { children: task.kind })],
+                ["Subject", /* @__PURE__ */ jsx91(Subject, { task })],
                 ["Node", task.node],
                 ["User", task.user],
                 ["Started", dateTime(task.started_unix_ms)],
-                ["Duration", /* @__PURE__ */ jsx86(TaskDuration, { task })],
-                ["Reason code", task.reason && /* @__PURE__ */ jsx86("code", { children: task.reason })]
+                ["Duration", /* @__PURE__ */ jsx91(TaskDuration, { task })],
+                ["Reason code", task.reason && /* @__PURE__ */ jsx91("code", { children: task.reason })]
               ]
             }
           ),
-          /* @__PURE__ */ jsx86(Command, { text: clusterctl("task", "log", id) })
+          /* @__PURE__ */ jsx91(Command, { text: clusterctl("task", "log", id) })
         ] }),
-        task.result && /* @__PURE__ */ jsx86(Card, { title: "Result", children: /* @__PURE__ */ jsx86(CodeBlock, { text: indented(task.result) }) })
+        task.result && /* @__PURE__ */ jsx91(Card, { title: "Result", children: /* @__PURE__ */ jsx91(CodeBlock, { text: indented(task.result) }) })
       ] })
     ] }) })
   ] });
 }
 
 // src/screens/vms/index.tsx
-import { Monitor as Monitor5, Plus as Plus18 } from "./lib-lucide-a0a83696.js";
+import { Monitor as Monitor5, Plus as Plus19 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/vms/console.tsx
 import { ClipboardPaste, ExternalLink, Scaling } from "./lib-lucide-a0a83696.js";
-import { useEffect as useEffect17, useRef as useRef10, useState as useState20 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment65, jsx as jsx87, jsxs as jsxs78 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect18, useRef as useRef10, useState as useState21 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment68, jsx as jsx92, jsxs as jsxs82 } from "./lib-preact-3d10af82.js";
 async function pasteInto(terminal) {
   try {
     terminal?.paste(await navigator.clipboard.readText());
@@ -8159,13 +8643,13 @@ async function pasteInto(terminal) {
     toast({ title: "The browser does not let this page read the clipboard", tone: "warn", body });
   }
 }
-function Console({ vm, start, end: end2 }) {
+function Console({ vm, start: start2, end: end2 }) {
   const frame = useRef10(null);
   const host = useRef10(null);
-  const [terminal, setTerminal] = useState20();
-  const [line, setLine] = useState20({ connected: false });
-  const [size, resize] = useState20({ cols: 80, rows: 24 });
-  useEffect17(() => {
+  const [terminal, setTerminal] = useState21();
+  const [line, setLine] = useState21({ connected: false });
+  const [size, resize] = useState21({ cols: 80, rows: 24 });
+  useEffect18(() => {
     let made;
     const leave3 = () => frame.current?.querySelector("button:enabled")?.focus();
     import("./terminal-NLXJNN6Z.js").then(
@@ -8175,14 +8659,14 @@ function Console({ vm, start, end: end2 }) {
     return () => made?.dispose();
   }, []);
   const runs = ["started", "migrating", "stopping"].includes(vm.phase);
-  useEffect17(() => runs ? terminal?.attach(vm.name, setLine) : void 0, [terminal, runs, vm.node]);
+  useEffect18(() => runs ? terminal?.attach(vm.name, setLine) : void 0, [terminal, runs, vm.node]);
   const stty = `stty cols ${size.cols} rows ${size.rows}`;
-  return /* @__PURE__ */ jsxs78("div", { ref: frame, class: "stack tight vm-console", children: [
-    /* @__PURE__ */ jsxs78("div", { class: "row wrap", children: [
-      start,
-      /* @__PURE__ */ jsx87("span", { class: "grow nowrap vm-line", role: "status", children: line.connected ? /* @__PURE__ */ jsx87(Status, { state: "ok", label: `Connected to ${vm.node}` }) : /* @__PURE__ */ jsx87(Status, { state: runs ? "starting" : "stopped", label: runs ? "Connecting" : "Not running" }) }),
-      /* @__PURE__ */ jsx87(Button, { icon: ClipboardPaste, disabled: !line.connected, onClick: () => void pasteInto(terminal), children: "Paste" }),
-      /* @__PURE__ */ jsx87(
+  return /* @__PURE__ */ jsxs82("div", { ref: frame, class: "stack tight vm-console", children: [
+    /* @__PURE__ */ jsxs82("div", { class: "row wrap", children: [
+      start2,
+      /* @__PURE__ */ jsx92("span", { class: "grow nowrap vm-line", role: "status", children: line.connected ? /* @__PURE__ */ jsx92(Status, { state: "ok", label: `Connected to ${vm.node}` }) : /* @__PURE__ */ jsx92(Status, { state: runs ? "starting" : "stopped", label: runs ? "Connecting" : "Not running" }) }),
+      /* @__PURE__ */ jsx92(Button, { icon: ClipboardPaste, disabled: !line.connected, onClick: () => void pasteInto(terminal), children: "Paste" }),
+      /* @__PURE__ */ jsx92(
         Button,
         {
           class: "wide-only",
@@ -8195,30 +8679,30 @@ function Console({ vm, start, end: end2 }) {
       ),
       end2
     ] }),
-    line.problem && /* @__PURE__ */ jsx87(Notice, { tone: "warn", children: line.problem }),
-    /* @__PURE__ */ jsxs78("div", { class: "vm-screen", children: [
-      /* @__PURE__ */ jsx87("div", { ref: host }),
-      !runs && /* @__PURE__ */ jsx87("p", { children: "The console connects when the VM runs." })
+    line.problem && /* @__PURE__ */ jsx92(Notice, { tone: "warn", children: line.problem }),
+    /* @__PURE__ */ jsxs82("div", { class: "vm-screen", children: [
+      /* @__PURE__ */ jsx92("div", { ref: host }),
+      !runs && /* @__PURE__ */ jsx92("p", { children: "The console connects when the VM runs." })
     ] }),
-    /* @__PURE__ */ jsxs78("p", { class: "hint wide-only", children: [
+    /* @__PURE__ */ jsxs82("p", { class: "hint wide-only", children: [
       "If the screen is empty, press ",
-      /* @__PURE__ */ jsx87("kbd", { children: "Enter" }),
+      /* @__PURE__ */ jsx92("kbd", { children: "Enter" }),
       ". ",
-      /* @__PURE__ */ jsx87("kbd", { children: "Ctrl-Shift-C" }),
+      /* @__PURE__ */ jsx92("kbd", { children: "Ctrl-Shift-C" }),
       " copies, ",
-      /* @__PURE__ */ jsx87("kbd", { children: "Ctrl-Shift-V" }),
+      /* @__PURE__ */ jsx92("kbd", { children: "Ctrl-Shift-V" }),
       " pastes, and ",
-      /* @__PURE__ */ jsx87("kbd", { children: "Ctrl-]" }),
+      /* @__PURE__ */ jsx92("kbd", { children: "Ctrl-]" }),
       " leaves the console. In a shell: ",
-      /* @__PURE__ */ jsx87("code", { children: clusterctl("vm", "console", vm.name) })
+      /* @__PURE__ */ jsx92("code", { children: clusterctl("vm", "console", vm.name) })
     ] })
   ] });
 }
 var LOG_BYTES = 65536;
 var CONTROLS = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b\n]*(\x07|\x1b\\)?|\x1b[ -/]*[0-~]|[\0-\x08\x0b-\x1f\x7f]/g;
 function ConsoleLog({ vm }) {
-  const [{ text, error }, setLog] = useState20({});
-  useEffect17(() => {
+  const [{ text, error }, setLog] = useState21({});
+  useEffect18(() => {
     if (vm.generation <= 1) {
       setLog({ text: "" });
       return;
@@ -8233,10 +8717,10 @@ function ConsoleLog({ vm }) {
     );
     return () => stop.abort();
   }, [vm]);
-  return /* @__PURE__ */ jsxs78(Card, { title: "Console log", description: "The latest output of the VM on its current node.", children: [
-    /* @__PURE__ */ jsx87(ErrorNotice, { error }),
-    text === void 0 ? !error && /* @__PURE__ */ jsx87(Loading, {}) : /* @__PURE__ */ jsx87(Log, { label: "Console log", text: text || "There is no output yet." }),
-    /* @__PURE__ */ jsx87(Command, { text: clusterctl("vm", "log", vm.name, "--tail", LOG_BYTES) })
+  return /* @__PURE__ */ jsxs82(Card, { title: "Console log", description: "The latest output of the VM on its current node.", children: [
+    /* @__PURE__ */ jsx92(ErrorNotice, { error }),
+    text === void 0 ? !error && /* @__PURE__ */ jsx92(Loading, {}) : /* @__PURE__ */ jsx92(Log, { label: "Console log", text: text || "There is no output yet." }),
+    /* @__PURE__ */ jsx92(Command, { text: clusterctl("vm", "log", vm.name, "--tail", LOG_BYTES) })
   ] });
 }
 var VIEWS = [
@@ -8244,28 +8728,28 @@ var VIEWS = [
   { value: "log", label: "Log" }
 ];
 function ConsoleTab({ vm }) {
-  if (!can("Vms.Console", vm)) return /* @__PURE__ */ jsx87(ConsoleLog, { vm });
+  if (!can("Vms.Console", vm)) return /* @__PURE__ */ jsx92(ConsoleLog, { vm });
   const view = query("view");
-  const views = /* @__PURE__ */ jsx87(Segmented, { label: "View", options: VIEWS, value: view, onChange: (to) => setQuery("view", to) });
+  const views = /* @__PURE__ */ jsx92(Segmented, { label: "View", options: VIEWS, value: view, onChange: (to) => setQuery("view", to) });
   if (view === "log") {
-    return /* @__PURE__ */ jsxs78(Fragment65, { children: [
+    return /* @__PURE__ */ jsxs82(Fragment68, { children: [
       views,
-      /* @__PURE__ */ jsx87(ConsoleLog, { vm })
+      /* @__PURE__ */ jsx92(ConsoleLog, { vm })
     ] });
   }
   const popOut = () => open(url`/vms/${vm.name}/console/window`, `console-${vm.name}`, "popup,width=960,height=640");
-  return /* @__PURE__ */ jsx87(
+  return /* @__PURE__ */ jsx92(
     Console,
     {
       vm,
       start: views,
-      end: /* @__PURE__ */ jsx87(Button, { class: "wide-only", icon: ExternalLink, onClick: popOut, children: "Pop out" })
+      end: /* @__PURE__ */ jsx92(Button, { class: "wide-only", icon: ExternalLink, onClick: popOut, children: "Pop out" })
     }
   );
 }
 function ConsoleWindow({ name }) {
   useTitle(`Console of ${name}`);
-  return /* @__PURE__ */ jsx87("div", { class: "vm-window", children: /* @__PURE__ */ jsx87(Loaded, { from: useVm(name), children: (vm) => can("Vms.Console", vm) ? /* @__PURE__ */ jsx87(Console, { vm, start: /* @__PURE__ */ jsx87("h1", { children: vm.name }) }) : /* @__PURE__ */ jsx87(Empty, { title: "Your role does not allow this console" }) }) });
+  return /* @__PURE__ */ jsx92("div", { class: "vm-window", children: /* @__PURE__ */ jsx92(Loaded, { from: useVm(name), children: (vm) => can("Vms.Console", vm) ? /* @__PURE__ */ jsx92(Console, { vm, start: /* @__PURE__ */ jsx92("h1", { children: vm.name }) }) : /* @__PURE__ */ jsx92(Empty, { title: "Your role does not allow this console" }) }) });
 }
 
 // src/screens/vms/create/page.tsx
@@ -8273,7 +8757,7 @@ import { Cloud, Disc3 as Disc32, FileCode, Import, LayoutTemplate as LayoutTempl
 
 // src/screens/vms/migrate.tsx
 import { ArrowRightLeft as ArrowRightLeft3 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment66, jsx as jsx88, jsxs as jsxs79 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment69, jsx as jsx93, jsxs as jsxs83 } from "./lib-preact-3d10af82.js";
 var INITIAL = {
   target: "",
   withDisks: false,
@@ -8298,29 +8782,29 @@ function NodeField({ except, ...field }) {
     const note = state === "online" ? free : state;
     return { value: name, label: note ? `${name} (${note})` : name, disabled: state !== "online" };
   });
-  return /* @__PURE__ */ jsx88(SelectField, { ...field, options: [{ value: "", label: "Let the cluster choose" }, ...options3] });
+  return /* @__PURE__ */ jsx93(SelectField, { ...field, options: [{ value: "", label: "Let the cluster choose" }, ...options3] });
 }
 var GIGABIT_MIB_S = 112;
-function Checked({ check: check2 }) {
-  const limit = check2.bandwidth_limit_mib_s;
-  const seconds = (check2.used_bytes + check2.disk_bytes) / 2 ** 20 / (limit || GIGABIT_MIB_S);
-  const copyRate = Math.min(check2.copy_limit_bytes_s || Infinity, Math.max(limit, GIGABIT_MIB_S) * 2 ** 20);
-  const time = duration(1e3 * (seconds + check2.copy_bytes / copyRate));
+function Checked({ check: check3 }) {
+  const limit = check3.bandwidth_limit_mib_s;
+  const seconds = (check3.used_bytes + check3.disk_bytes) / 2 ** 20 / (limit || GIGABIT_MIB_S);
+  const copyRate = Math.min(check3.copy_limit_bytes_s || Infinity, Math.max(limit, GIGABIT_MIB_S) * 2 ** 20);
+  const time = duration(1e3 * (seconds + check3.copy_bytes / copyRate));
   const data = [
-    !check2.offline && `${bytes(check2.used_bytes)} of memory`,
-    (check2.offline || check2.disk_bytes > 0) && `${bytes(check2.disk_bytes)} of disks`
+    !check3.offline && `${bytes(check3.used_bytes)} of memory`,
+    (check3.offline || check3.disk_bytes > 0) && `${bytes(check3.disk_bytes)} of disks`
   ];
-  return /* @__PURE__ */ jsxs79(Notice, { tone: "ok", title: `It can move from ${check2.source} to ${check2.target}`, children: [
-    /* @__PURE__ */ jsxs79("p", { children: [
+  return /* @__PURE__ */ jsxs83(Notice, { tone: "ok", title: `It can move from ${check3.source} to ${check3.target}`, children: [
+    /* @__PURE__ */ jsxs83("p", { children: [
       data.filter(Boolean).join(" and "),
       " to send: about ",
       time,
       " at ",
       limit ? `${limit} MiB/s` : "1 Gbit/s",
       ".",
-      check2.copy_bytes > 0 && ` This includes copying ${bytes(check2.copy_bytes)} of replicated disks first, at ${bytes(copyRate)}/s.`
+      check3.copy_bytes > 0 && ` This includes copying ${bytes(check3.copy_bytes)} of replicated disks first, at ${bytes(copyRate)}/s.`
     ] }),
-    /* @__PURE__ */ jsx88("ul", { class: "vm-bullets", children: check2.checks.map((line) => /* @__PURE__ */ jsx88("li", { children: capitalize(line) }, line)) })
+    /* @__PURE__ */ jsx93("ul", { class: "vm-bullets", children: check3.checks.map((line) => /* @__PURE__ */ jsx93("li", { children: capitalize(line) }, line)) })
   ] });
 }
 function Fields3({ vm, form }) {
@@ -8328,22 +8812,22 @@ function Fields3({ vm, form }) {
   const live = vm.phase === "started";
   const { answer, error } = useDryRun(
     JSON.stringify(request),
-    (signal11) => api.post(url`/vms/${vm.name}/check-migration`, request, { signal: signal11 })
+    (signal12) => api.post(url`/vms/${vm.name}/check-migration`, request, { signal: signal12 })
   );
   useReport(!!answer, (checked) => form.set({ checked }));
-  return /* @__PURE__ */ jsxs79(Fragment66, { children: [
-    /* @__PURE__ */ jsx88(NodeField, { label: "Target node", except: vm.node, ...form.bind("target") }),
-    answer && /* @__PURE__ */ jsx88(Checked, { check: answer }),
-    !!error && /* @__PURE__ */ jsx88(Notice, { tone: "danger", title: "It cannot move", children: messageOf(error) }),
-    !answer && !error && /* @__PURE__ */ jsx88(Notice, { tone: "neutral", children: "Checking whether it can move\u2026" }),
-    /* @__PURE__ */ jsxs79(More, { children: [
-      /* @__PURE__ */ jsxs79(Columns, { children: [
-        live && /* @__PURE__ */ jsx88(NumberField, { label: "Downtime in ms", min: 1, placeholder: "Cluster's setting", ...form.bind("downtime") }),
-        /* @__PURE__ */ jsx88(NumberField, { label: "Bandwidth in MiB/s", min: 1, placeholder: "Cluster's setting", ...form.bind("bandwidth") })
+  return /* @__PURE__ */ jsxs83(Fragment69, { children: [
+    /* @__PURE__ */ jsx93(NodeField, { label: "Target node", except: vm.node, ...form.bind("target") }),
+    answer && /* @__PURE__ */ jsx93(Checked, { check: answer }),
+    !!error && /* @__PURE__ */ jsx93(Notice, { tone: "danger", title: "It cannot move", children: messageOf(error) }),
+    !answer && !error && /* @__PURE__ */ jsx93(Notice, { tone: "neutral", children: "Checking whether it can move\u2026" }),
+    /* @__PURE__ */ jsxs83(More, { children: [
+      /* @__PURE__ */ jsxs83(Columns, { children: [
+        live && /* @__PURE__ */ jsx93(NumberField, { label: "Downtime in ms", min: 1, placeholder: "Cluster's setting", ...form.bind("downtime") }),
+        /* @__PURE__ */ jsx93(NumberField, { label: "Bandwidth in MiB/s", min: 1, placeholder: "Cluster's setting", ...form.bind("bandwidth") })
       ] }),
-      !request.target && /* @__PURE__ */ jsx88(CheckField, { label: "Copy disks that are in local pools", ...form.bind("withDisks") }),
-      live && /* @__PURE__ */ jsx88(CheckField, { label: "Compress when the network is slow", ...form.bind("compress") }),
-      live && /* @__PURE__ */ jsx88(
+      !request.target && /* @__PURE__ */ jsx93(CheckField, { label: "Copy disks that are in local pools", ...form.bind("withDisks") }),
+      live && /* @__PURE__ */ jsx93(CheckField, { label: "Compress when the network is slow", ...form.bind("compress") }),
+      live && /* @__PURE__ */ jsx93(
         CheckField,
         {
           label: "Switch to post-copy if the guest writes too fast",
@@ -8357,15 +8841,15 @@ function Fields3({ vm, form }) {
 function Figures({ id }) {
   const task = useResource(url`/tasks/${id}`).data;
   if (task?.state === "running") {
-    return /* @__PURE__ */ jsxs79("div", { class: "row spread", children: [
-      /* @__PURE__ */ jsx88("span", { class: "hint", children: "The migration continues if you close this dialog." }),
-      /* @__PURE__ */ jsx88(ActionButton, { small: true, action: cancel(task) })
+    return /* @__PURE__ */ jsxs83("div", { class: "row spread", children: [
+      /* @__PURE__ */ jsx93("span", { class: "hint", children: "The migration continues if you close this dialog." }),
+      /* @__PURE__ */ jsx93(ActionButton, { small: true, action: cancel2(task) })
     ] });
   }
   if (task?.state !== "done" || !task.result) return null;
   const result = JSON.parse(task.result);
-  if (result.offline) return /* @__PURE__ */ jsx88(Facts, { items: [["Sent", bytes(result.bytes)]] });
-  return /* @__PURE__ */ jsx88(
+  if (result.offline) return /* @__PURE__ */ jsx93(Facts, { items: [["Sent", bytes(result.bytes)]] });
+  return /* @__PURE__ */ jsx93(
     Facts,
     {
       items: [
@@ -8386,7 +8870,7 @@ var migrate = (vm) => action({
   when: canMigrate(vm),
   description: `Moves the VM away from ${vm.node} ${vm.phase === "started" ? "while it keeps running" : "without starting it"}.`,
   initial: INITIAL,
-  form: (form) => /* @__PURE__ */ jsx88(Fields3, { vm, form }),
+  form: (form) => /* @__PURE__ */ jsx93(Fields3, { vm, form }),
   valid: ({ checked }) => checked,
   command: (values) => clusterctl(
     ["vm", "migrate", vm.name, values.target || void 0],
@@ -8398,11 +8882,11 @@ var migrate = (vm) => action({
   ),
   run: (values) => api.post(url`/vms/${vm.name}/migrate`, requestOf2(values)),
   follow: true,
-  result: ({ task_id }) => /* @__PURE__ */ jsx88(Figures, { id: task_id })
+  result: ({ task_id }) => /* @__PURE__ */ jsx93(Figures, { id: task_id })
 });
 
 // src/screens/vms/create/form.tsx
-import { useEffect as useEffect18, useMemo as useMemo7, useState as useState21 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect19, useMemo as useMemo8, useState as useState22 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/lifecycle.tsx
 import {
@@ -8413,13 +8897,13 @@ import {
   Pause,
   Pencil as Pencil12,
   Play as Play3,
-  Power as Power2,
-  RefreshCw as RefreshCw3,
+  Power as Power3,
+  RefreshCw as RefreshCw4,
   RotateCcw,
   RotateCw as RotateCw2,
   Trash2 as Trash217
 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment67, jsx as jsx89, jsxs as jsxs80 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment70, jsx as jsx94, jsxs as jsxs84 } from "./lib-preact-3d10af82.js";
 var isRunning = (vm) => vm.phase === "started";
 var isStopped = (vm) => vm.phase === "stopped";
 var APPLIES = {
@@ -8439,9 +8923,9 @@ var remove3 = (vm, withDisks) => api.delete(withQuery(url`/vms/${vm}`, { with_di
 var POWER_CUT = "This is like pulling the plug: whatever the guest has not saved is lost.";
 var GRACEFUL = { timeout_s: 60, force: false };
 function GracefulFields({ form }) {
-  return /* @__PURE__ */ jsxs80(Fragment67, { children: [
-    /* @__PURE__ */ jsx89(NumberField, { label: "Time limit in seconds", required: true, min: 1, ...form.bind("timeout_s") }),
-    /* @__PURE__ */ jsx89(
+  return /* @__PURE__ */ jsxs84(Fragment70, { children: [
+    /* @__PURE__ */ jsx94(NumberField, { label: "Time limit in seconds", required: true, min: 1, ...form.bind("timeout_s") }),
+    /* @__PURE__ */ jsx94(
       CheckField,
       {
         label: "Force off when the time is up",
@@ -8457,7 +8941,7 @@ var gracefulFlags = ({ timeout_s, force }) => [
 ];
 var mustDeleteDisks = () => session.value?.quota?.disk_bytes !== void 0;
 function DisksField({ form }) {
-  return /* @__PURE__ */ jsx89(
+  return /* @__PURE__ */ jsx94(
     CheckField,
     {
       label: "Also delete the disks and snapshots",
@@ -8483,7 +8967,7 @@ function simple(vm, verb, label) {
 var graceful = (vm, verb, label) => ({
   ...simple(vm, verb, label),
   initial: GRACEFUL,
-  form: (form) => /* @__PURE__ */ jsx89(GracefulFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx94(GracefulFields, { form }),
   command: (values) => clusterctl("vm", verb, vm.name, gracefulFlags(values)),
   run: (values) => post(vm.name, verb, values)
 });
@@ -8497,14 +8981,14 @@ var clone = (vm) => action({
   when: mayClone(vm) && (isStopped(vm) || isRunning(vm)),
   description: "The clone gets copies of the writable disks, and new MAC addresses.",
   initial: { name: `${vm.name}-copy`, start: false },
-  form: (form) => /* @__PURE__ */ jsxs80(Fragment67, { children: [
-    /* @__PURE__ */ jsx89(TextField, { label: "Name of the clone", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
-    /* @__PURE__ */ jsx89(CheckField, { label: "Start the clone", ...form.bind("start") })
+  form: (form) => /* @__PURE__ */ jsxs84(Fragment70, { children: [
+    /* @__PURE__ */ jsx94(TextField, { label: "Name of the clone", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
+    /* @__PURE__ */ jsx94(CheckField, { label: "Start the clone", ...form.bind("start") })
   ] }),
-  command: ({ name, start }) => clusterctl("vm", "clone", vm.name, name, start && "--start"),
+  command: ({ name, start: start2 }) => clusterctl("vm", "clone", vm.name, name, start2 && "--start"),
   run: ({ name }) => post(vm.name, "clone", { name, create: true }),
-  done: (_, { name, start }) => {
-    if (start) startInBackground(name, post(name, "start"));
+  done: (_, { name, start: start2 }) => {
+    if (start2) startInBackground(name, post(name, "start"));
   }
 });
 function startInBackground(name, request) {
@@ -8519,7 +9003,7 @@ var rename = (vm) => action({
   when: isStopped(vm),
   description: "The VM keeps its IDs, MAC addresses, disks and snapshots.",
   initial: { name: vm.name },
-  form: (form) => /* @__PURE__ */ jsx89(TextField, { label: "New name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
+  form: (form) => /* @__PURE__ */ jsx94(TextField, { label: "New name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
   valid: ({ name }) => name !== vm.name,
   command: ({ name }) => clusterctl("vm", "rename", vm.name, name),
   run: (values) => post(vm.name, "rename", values),
@@ -8552,7 +9036,7 @@ var download = (vm) => action({
     Object.assign(document.createElement("a"), link).click();
     return Promise.resolve();
   },
-  result: () => /* @__PURE__ */ jsxs80("p", { children: [
+  result: () => /* @__PURE__ */ jsxs84("p", { children: [
     "Your browser is downloading ",
     vm.name,
     ".ova, and shows the progress in its list of downloads."
@@ -8565,7 +9049,7 @@ var destroy = (vm) => action({
   confirm: `${vm.name} is removed from the cluster. Deleted disks cannot be brought back.`,
   confirmName: vm.name,
   initial: { withDisks: mustDeleteDisks() },
-  form: (form) => /* @__PURE__ */ jsx89(DisksField, { form }),
+  form: (form) => /* @__PURE__ */ jsx94(DisksField, { form }),
   command: ({ withDisks }) => clusterctl("vm", "delete", vm.name, withDisks && "--with-disks"),
   run: async ({ withDisks }) => {
     const task = await remove3(vm.name, withDisks);
@@ -8578,7 +9062,7 @@ var vmActions = (vm) => [
   action({ ...simple(vm, "resume", "Resume"), icon: Play3, needs: "Vms.Resume" }),
   action({
     ...graceful(vm, "shutdown", "Shut down"),
-    icon: Power2,
+    icon: Power3,
     needs: "Vms.Shutdown",
     description: "Presses the VM's power button, and waits until the guest has powered off."
   }),
@@ -8603,7 +9087,7 @@ var vmActions = (vm) => [
   action({
     ...simple(vm, "refresh", "Refresh VMM"),
     title: `Refresh the VMM of ${vm.name}`,
-    icon: RefreshCw3,
+    icon: RefreshCw4,
     needs: "Vms.Refresh",
     description: "Moves the running guest into a new process on its node, with a short pause."
   }),
@@ -8613,40 +9097,40 @@ var vmActions = (vm) => [
 ];
 
 // src/screens/vms/create/form.tsx
-import { jsx as jsx90, jsxs as jsxs81 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx95, jsxs as jsxs85 } from "./lib-preact-3d10af82.js";
 function Quota({ amounts }) {
   const { quota, used } = session.value ?? {};
   if (!quota) return null;
-  const row = (label, key, format) => {
-    const [limit, total] = [quota[key], (used?.[key] ?? 0) + (amounts[key] || 0)];
+  const row = (label, key2, format) => {
+    const [limit, total] = [quota[key2], (used?.[key2] ?? 0) + (amounts[key2] || 0)];
     if (limit === void 0) return null;
-    return /* @__PURE__ */ jsxs81("div", { children: [
-      /* @__PURE__ */ jsxs81("div", { class: "row spread small-text", children: [
+    return /* @__PURE__ */ jsxs85("div", { children: [
+      /* @__PURE__ */ jsxs85("div", { class: "row spread small-text", children: [
         label,
-        /* @__PURE__ */ jsx90("span", { class: "muted number", children: `${format(total)} of ${format(limit)}` })
+        /* @__PURE__ */ jsx95("span", { class: "muted number", children: `${format(total)} of ${format(limit)}` })
       ] }),
-      /* @__PURE__ */ jsx90(Meter, { label, value: total, max: limit, text: "" })
+      /* @__PURE__ */ jsx95(Meter, { label, value: total, max: limit, text: "" })
     ] });
   };
-  return /* @__PURE__ */ jsxs81(Card, { title: "Your quota", description: "With this VM.", children: [
+  return /* @__PURE__ */ jsxs85(Card, { title: "Your quota", description: "With this VM.", children: [
     row("vCPUs in use", "cpus", String),
     row("Memory in use", "memory_bytes", bytes),
     row("Disk space in use", "disk_bytes", bytes)
   ] });
 }
-function Verdict3({ missing, check: check2 }) {
-  if (missing) return /* @__PURE__ */ jsx90(Notice, { tone: "neutral", children: missing });
-  if (check2.error) return /* @__PURE__ */ jsx90(ErrorNotice, { error: check2.error });
-  if (check2.answer === void 0) return /* @__PURE__ */ jsx90(Notice, { tone: "neutral", children: "Checking with the cluster\u2026" });
-  return /* @__PURE__ */ jsx90(Notice, { tone: "ok", children: "The VM can be created." });
+function Verdict3({ missing, check: check3 }) {
+  if (missing) return /* @__PURE__ */ jsx95(Notice, { tone: "neutral", children: missing });
+  if (check3.error) return /* @__PURE__ */ jsx95(ErrorNotice, { error: check3.error });
+  if (check3.answer === void 0) return /* @__PURE__ */ jsx95(Notice, { tone: "neutral", children: "Checking with the cluster\u2026" });
+  return /* @__PURE__ */ jsx95(Notice, { tone: "ok", children: "The VM can be created." });
 }
 function CreateForm(props) {
-  const [running, setRunning] = useState21();
-  const [progress, onProgress] = useState21();
-  const [failure, setFailure] = useState21();
-  const page2 = useMemo7(() => ({ open: true }), []);
-  useEffect18(() => () => void (page2.open = false), []);
-  useEffect18(() => {
+  const [running, setRunning] = useState22();
+  const [progress, onProgress] = useState22();
+  const [failure, setFailure] = useState22();
+  const page2 = useMemo8(() => ({ open: true }), []);
+  useEffect19(() => () => void (page2.open = false), []);
+  useEffect19(() => {
     const ask = (event) => event.preventDefault();
     if (running) addEventListener("beforeunload", ask);
     return () => removeEventListener("beforeunload", ask);
@@ -8662,15 +9146,15 @@ function CreateForm(props) {
       const { name, startTask, warnings = [] } = await props.create({ signal: stop.signal, onProgress });
       if (startTask) startInBackground(name, Promise.resolve({ task_id: startTask }));
       else toast({ title: `Created ${name}`, tone: "ok" });
-      for (const text of warnings) toast({ title: `Warning for ${name}`, tone: "warn", body: /* @__PURE__ */ jsx90(Prose, { text }) });
+      for (const text of warnings) toast({ title: `Warning for ${name}`, tone: "warn", body: /* @__PURE__ */ jsx95(Prose, { text }) });
       if (page2.open) navigate(url`/vms/${name}`);
     } catch (error) {
       setFailure({ command: props.command, error });
-      if (!page2.open) toast({ title: "The VM was not created", tone: "danger", body: /* @__PURE__ */ jsx90(ErrorNotice, { error }) });
+      if (!page2.open) toast({ title: "The VM was not created", tone: "danger", body: /* @__PURE__ */ jsx95(ErrorNotice, { error }) });
     }
     setRunning(void 0);
   };
-  return /* @__PURE__ */ jsxs81(
+  return /* @__PURE__ */ jsxs85(
     "form",
     {
       class: "split",
@@ -8679,23 +9163,23 @@ function CreateForm(props) {
         void submit();
       },
       children: [
-        /* @__PURE__ */ jsx90("fieldset", { class: "stack vm-fieldset", disabled: !!running, children: props.children }),
-        /* @__PURE__ */ jsxs81("div", { class: "stack vm-review", children: [
-          /* @__PURE__ */ jsx90(Quota, { amounts: props.amounts ?? {} }),
-          /* @__PURE__ */ jsxs81(Card, { title: "Review", children: [
-            running ? /* @__PURE__ */ jsxs81("div", { class: "field", role: "status", children: [
-              /* @__PURE__ */ jsxs81("span", { class: "hint", children: [
+        /* @__PURE__ */ jsx95("fieldset", { class: "stack vm-fieldset", disabled: !!running, children: props.children }),
+        /* @__PURE__ */ jsxs85("div", { class: "stack vm-review", children: [
+          /* @__PURE__ */ jsx95(Quota, { amounts: props.amounts ?? {} }),
+          /* @__PURE__ */ jsxs85(Card, { title: "Review", children: [
+            running ? /* @__PURE__ */ jsxs85("div", { class: "field", role: "status", children: [
+              /* @__PURE__ */ jsxs85("span", { class: "hint", children: [
                 progress ? `${capitalize(progress.step)} ${progress.file}` : "Creating the VM",
                 !!progress?.done_bytes && `: ${bytes(progress.done_bytes)}`
               ] }),
-              /* @__PURE__ */ jsx90(Progress, { label: "Progress", done: progress?.done_bytes ?? 0, total: progress?.total_bytes ?? 0 })
-            ] }) : failure?.command === props.command ? /* @__PURE__ */ jsx90(ErrorNotice, { error: failure.error }) : /* @__PURE__ */ jsx90(Verdict3, { missing: props.missing, check: props.check }),
-            props.check.answer && /* @__PURE__ */ jsx90(More, { label: "The VM's document", children: /* @__PURE__ */ jsx90(CodeBlock, { text: props.check.answer, copyLabel: "Copy document" }) }),
-            /* @__PURE__ */ jsx90(Command, { text: props.command }),
+              /* @__PURE__ */ jsx95(Progress, { label: "Progress", done: progress?.done_bytes ?? 0, total: progress?.total_bytes ?? 0 })
+            ] }) : failure?.command === props.command ? /* @__PURE__ */ jsx95(ErrorNotice, { error: failure.error }) : /* @__PURE__ */ jsx95(Verdict3, { missing: props.missing, check: props.check }),
+            props.check.answer && /* @__PURE__ */ jsx95(More, { label: "The VM's document", children: /* @__PURE__ */ jsx95(CodeBlock, { text: props.check.answer, copyLabel: "Copy document" }) }),
+            /* @__PURE__ */ jsx95(Command, { text: props.command }),
             props.options,
-            /* @__PURE__ */ jsxs81("div", { class: "row", children: [
-              /* @__PURE__ */ jsx90(Button, { submit: true, variant: "primary", class: "grow", disabled: blocked, busy: !!running, children: props.submit ?? "Create VM" }),
-              running && /* @__PURE__ */ jsx90(Button, { onClick: () => running.abort(), children: "Cancel" })
+            /* @__PURE__ */ jsxs85("div", { class: "row", children: [
+              /* @__PURE__ */ jsx95(Button, { submit: true, variant: "primary", class: "grow", disabled: blocked, busy: !!running, children: props.submit ?? "Create VM" }),
+              running && /* @__PURE__ */ jsx95(Button, { onClick: () => running.abort(), children: "Cancel" })
             ] })
           ] })
         ] })
@@ -8705,10 +9189,10 @@ function CreateForm(props) {
 }
 function NameField2(props) {
   const error = props.value && !isName(props.value.replace(/-$/, "")) ? `Use only: ${NAME_HINT.toLowerCase()}` : "";
-  return /* @__PURE__ */ jsx90(TextField, { label: "Name", pattern: NAME_PATTERN, hint: NAME_HINT, error, ...props });
+  return /* @__PURE__ */ jsx95(TextField, { label: "Name", pattern: NAME_PATTERN, hint: NAME_HINT, error, ...props });
 }
 function FileField(props) {
-  return /* @__PURE__ */ jsx90(Field, { label: props.label, hint: props.hint, children: (control) => /* @__PURE__ */ jsx90(
+  return /* @__PURE__ */ jsx95(Field, { label: props.label, hint: props.hint, children: (control) => /* @__PURE__ */ jsx95(
     "input",
     {
       ...control,
@@ -8721,7 +9205,7 @@ function FileField(props) {
 }
 
 // src/screens/vms/create/document.tsx
-import { jsx as jsx91, jsxs as jsxs82 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx96, jsxs as jsxs86 } from "./lib-preact-3d10af82.js";
 var EXAMPLE = `name = "example"
 cpus = 2
 memory = "2GiB"
@@ -8735,26 +9219,26 @@ memory = "2GiB"
 `;
 function FromDocument() {
   const form = useForm({ document: EXAMPLE, node: "", start: false });
-  const { document: document2, node, start } = form.values;
+  const { document: document2, node, start: start2 } = form.values;
   const missing = (!document2.trim() || document2 === EXAMPLE) && "Edit the example, or open a file.";
   const { answer, error } = useDryRun(
     !missing && JSON.stringify([document2, node]),
-    (signal11) => api.post("/vms", { document: document2, node, dry_run: true }, { signal: signal11 })
+    (signal12) => api.post("/vms", { document: document2, node, dry_run: true }, { signal: signal12 })
   );
-  return /* @__PURE__ */ jsx91(
+  return /* @__PURE__ */ jsx96(
     CreateForm,
     {
       missing,
       check: { answer: answer && "", error },
       amounts: answer?.vm,
-      command: withInput(clusterctl("vm", "create", "-", option("--node", node), start && "--start"), document2),
-      options: /* @__PURE__ */ jsx91(CheckField, { label: "Start the VM", ...form.bind("start") }),
-      create: async ({ signal: signal11 }) => {
-        const created = await api.post("/vms", form.values, { signal: signal11 });
+      command: withInput(clusterctl("vm", "create", "-", option("--node", node), start2 && "--start"), document2),
+      options: /* @__PURE__ */ jsx96(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      create: async ({ signal: signal12 }) => {
+        const created = await api.post("/vms", form.values, { signal: signal12 });
         return { name: created.vm?.name ?? "", startTask: created.task_id, warnings: created.warnings };
       },
-      children: /* @__PURE__ */ jsxs82(Card, { title: "Document", description: "\u201Cclusterctl config explain vm\u201D lists all keys.", children: [
-        /* @__PURE__ */ jsx91(
+      children: /* @__PURE__ */ jsxs86(Card, { title: "Document", description: "\u201Cclusterctl config explain vm\u201D lists all keys.", children: [
+        /* @__PURE__ */ jsx96(
           TomlEditor,
           {
             label: "VM document",
@@ -8762,15 +9246,15 @@ function FromDocument() {
             ...form.bind("document")
           }
         ),
-        /* @__PURE__ */ jsxs82(Columns, { children: [
-          /* @__PURE__ */ jsx91(
+        /* @__PURE__ */ jsxs86(Columns, { children: [
+          /* @__PURE__ */ jsx96(
             FileField,
             {
               label: "Open a file",
               onChange: ([file]) => void file?.text().then(form.bind("document").onChange)
             }
           ),
-          /* @__PURE__ */ jsx91(NodeField, { label: "Node", ...form.bind("node") })
+          /* @__PURE__ */ jsx96(NodeField, { label: "Node", ...form.bind("node") })
         ] })
       ] })
     }
@@ -8797,14 +9281,14 @@ async function hashPassword(password) {
   const saltText = Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => ALPHABET.charAt(byte % 64)).join(
     ""
   );
-  const key = [...new TextEncoder().encode(password)];
+  const key2 = [...new TextEncoder().encode(password)];
   const salt = [...new TextEncoder().encode(saltText)];
-  if (key.length > 511) throw new Error("The password is too long. It can have at most 511 bytes.");
-  const alternate = await digest([key, salt, key]);
-  const first = [key, salt, cycled(alternate, key.length)];
-  for (let bits = key.length; bits > 0; bits >>= 1) first.push(bits & 1 ? alternate : key);
+  if (key2.length > 511) throw new Error("The password is too long. It can have at most 511 bytes.");
+  const alternate = await digest([key2, salt, key2]);
+  const first = [key2, salt, cycled(alternate, key2.length)];
+  for (let bits = key2.length; bits > 0; bits >>= 1) first.push(bits & 1 ? alternate : key2);
   let hash = await digest(first);
-  const keyBytes = cycled(await digest(key.map(() => key)), key.length);
+  const keyBytes = cycled(await digest(key2.map(() => key2)), key2.length);
   const saltBytes = cycled(await digest(Array.from({ length: 16 + (hash[0] ?? 0) }, () => salt)), salt.length);
   for (let round = 0; round < ROUNDS; round++) {
     const [before, after] = round % 2 ? [keyBytes, hash] : [hash, keyBytes];
@@ -8815,22 +9299,22 @@ async function hashPassword(password) {
 
 // src/screens/vms/hardware/edit.tsx
 import { Pencil as Pencil13 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment68, jsx as jsx92, jsxs as jsxs83 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment71, jsx as jsx97, jsxs as jsxs87 } from "./lib-preact-3d10af82.js";
 function Preview2(props) {
   const { answer, error } = useDryRun(props.change, props.check);
   useReport(isRefusal(error), props.onRefused);
   const { effects = [], pending = "" } = answer ?? {};
   if (error instanceof ApiError && error.status === 412)
-    return /* @__PURE__ */ jsx92(Notice, { tone: "danger", children: "The VM has been changed meanwhile. Close this dialog and open it again." });
+    return /* @__PURE__ */ jsx97(Notice, { tone: "danger", children: "The VM has been changed meanwhile. Close this dialog and open it again." });
   if (error instanceof ApiError && error.refusals.length > 0)
-    return /* @__PURE__ */ jsx92(Notice, { tone: "danger", children: /* @__PURE__ */ jsx92(Lines, { lines: error.refusals.map(({ reason }) => reason) }) });
-  if (effects.length === 0 && !pending) return /* @__PURE__ */ jsx92(ErrorNotice, { error });
-  return /* @__PURE__ */ jsx92(Notice, { children: /* @__PURE__ */ jsx92(Lines, { lines: [...effects, pending] }) });
+    return /* @__PURE__ */ jsx97(Notice, { tone: "danger", children: /* @__PURE__ */ jsx97(Lines, { lines: error.refusals.map(({ reason }) => reason) }) });
+  if (effects.length === 0 && !pending) return /* @__PURE__ */ jsx97(ErrorNotice, { error });
+  return /* @__PURE__ */ jsx97(Notice, { children: /* @__PURE__ */ jsx97(Lines, { lines: [...effects, pending] }) });
 }
 function edit2({ vm, spec, revision }, editing) {
-  const write = (edits, dry_run, signal11) => api.patch(withQuery(nextDocumentUrl(vm.name), { dry_run }), mergePatch(spec, edits), {
+  const write = (edits, dry_run, signal12) => api.patch(withQuery(nextDocumentUrl(vm.name), { dry_run }), mergePatch(spec, edits), {
     revision,
-    signal: signal11
+    signal: signal12
   });
   const ready = (values) => (editing.valid?.(values) ?? true) && (changesOf(spec, editing.edits(values)).length > 0 || !!editing.secret?.(values));
   return action({
@@ -8841,13 +9325,13 @@ function edit2({ vm, spec, revision }, editing) {
     vm,
     form: (form) => {
       const edits = editing.edits(form.values);
-      return /* @__PURE__ */ jsxs83(Fragment68, { children: [
+      return /* @__PURE__ */ jsxs87(Fragment71, { children: [
         editing.form?.(form),
-        /* @__PURE__ */ jsx92(
+        /* @__PURE__ */ jsx97(
           Preview2,
           {
             change: ready(form.values) && JSON.stringify(edits),
-            check: (signal11) => write(edits, true, signal11),
+            check: (signal12) => write(edits, true, signal12),
             onRefused: (refused) => form.set({ refused })
           }
         )
@@ -8867,7 +9351,7 @@ function edit2({ vm, spec, revision }, editing) {
 }
 
 // src/screens/vms/hardware/cloud-init.tsx
-import { Fragment as Fragment69, jsx as jsx93, jsxs as jsxs84 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment72, jsx as jsx98, jsxs as jsxs88 } from "./lib-preact-3d10af82.js";
 function guestValues(present = {}) {
   const addresses = present.addresses ?? [];
   return {
@@ -8904,14 +9388,14 @@ var cloudInitOf = (guest) => ({
   user_data: guest.userData
 });
 function GuestFields({ value: guest, onChange, hasPassword }) {
-  const bind = (key) => ({
-    value: guest[key],
-    onChange: (value) => onChange({ ...guest, [key]: value })
+  const bind = (key2) => ({
+    value: guest[key2],
+    onChange: (value) => onChange({ ...guest, [key2]: value })
   });
-  return /* @__PURE__ */ jsxs84(Fragment69, { children: [
-    /* @__PURE__ */ jsxs84(Columns, { children: [
-      /* @__PURE__ */ jsx93(TextField, { label: "Guest user", placeholder: "The image's default", ...bind("user") }),
-      /* @__PURE__ */ jsx93(
+  return /* @__PURE__ */ jsxs88(Fragment72, { children: [
+    /* @__PURE__ */ jsxs88(Columns, { children: [
+      /* @__PURE__ */ jsx98(TextField, { label: "Guest user", placeholder: "The image's default", ...bind("user") }),
+      /* @__PURE__ */ jsx98(
         TextField,
         {
           label: "Guest password",
@@ -8923,7 +9407,7 @@ function GuestFields({ value: guest, onChange, hasPassword }) {
         }
       )
     ] }),
-    /* @__PURE__ */ jsx93(
+    /* @__PURE__ */ jsx98(
       TextField,
       {
         label: "SSH public keys",
@@ -8934,17 +9418,17 @@ function GuestFields({ value: guest, onChange, hasPassword }) {
         ...bind("keys")
       }
     ),
-    /* @__PURE__ */ jsxs84(Columns, { children: [
-      /* @__PURE__ */ jsx93(TextField, { label: "IP addresses", placeholder: "dhcp", hint: "Such as 192.0.2.10/24.", ...bind("addresses") }),
-      /* @__PURE__ */ jsx93(TextField, { label: "Gateway", error: gatewayProblem(guest), ...bind("gateways") })
+    /* @__PURE__ */ jsxs88(Columns, { children: [
+      /* @__PURE__ */ jsx98(TextField, { label: "IP addresses", placeholder: "dhcp", hint: "Such as 192.0.2.10/24.", ...bind("addresses") }),
+      /* @__PURE__ */ jsx98(TextField, { label: "Gateway", error: gatewayProblem(guest), ...bind("gateways") })
     ] }),
-    /* @__PURE__ */ jsxs84(More, { label: "Host name, DNS and user data", children: [
-      /* @__PURE__ */ jsxs84(Columns, { children: [
-        /* @__PURE__ */ jsx93(TextField, { label: "Host name", placeholder: "The VM's name", ...bind("hostname") }),
-        /* @__PURE__ */ jsx93(TextField, { label: "DNS servers", ...bind("dns") }),
-        /* @__PURE__ */ jsx93(TextField, { label: "Search domains", ...bind("search") })
+    /* @__PURE__ */ jsxs88(More, { label: "Host name, DNS and user data", children: [
+      /* @__PURE__ */ jsxs88(Columns, { children: [
+        /* @__PURE__ */ jsx98(TextField, { label: "Host name", placeholder: "The VM's name", ...bind("hostname") }),
+        /* @__PURE__ */ jsx98(TextField, { label: "DNS servers", ...bind("dns") }),
+        /* @__PURE__ */ jsx98(TextField, { label: "Search domains", ...bind("search") })
       ] }),
-      /* @__PURE__ */ jsx93(TextField, { label: "User data", rows: 6, mono: true, hint: "A #cloud-config document or a script.", ...bind("userData") })
+      /* @__PURE__ */ jsx98(TextField, { label: "User data", rows: 6, mono: true, hint: "A #cloud-config document or a script.", ...bind("userData") })
     ] })
   ] });
 }
@@ -8958,11 +9442,11 @@ function editCloudInit(subject) {
     description: "The guest reads these settings when it boots.",
     wide: true,
     initial: { guest: initial2 },
-    form: (form) => /* @__PURE__ */ jsx93(GuestFields, { hasPassword: !!present?.password_hash, ...form.bind("guest") }),
+    form: (form) => /* @__PURE__ */ jsx98(GuestFields, { hasPassword: !!present?.password_hash, ...form.bind("guest") }),
     valid: ({ guest }) => isGuestValid(guest),
     // Only what the user has changed: the fields cannot express every way to write these keys.
     edits: ({ guest }) => Object.fromEntries(
-      Object.entries(cloudInitOf(guest)).filter(([key, value]) => JSON.stringify(value) !== JSON.stringify(before[key])).map(([key, value]) => [`cloud_init.${key}`, value])
+      Object.entries(cloudInitOf(guest)).filter(([key2, value]) => JSON.stringify(value) !== JSON.stringify(before[key2])).map(([key2, value]) => [`cloud_init.${key2}`, value])
     ),
     secret: ({ guest: { password } }) => !!password && {
       flag: "--ask-password",
@@ -8972,7 +9456,7 @@ function editCloudInit(subject) {
 }
 
 // src/screens/vms/hardware/machine.tsx
-import { Fragment as Fragment70, jsx as jsx94, jsxs as jsxs85 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment73, jsx as jsx99, jsxs as jsxs89 } from "./lib-preact-3d10af82.js";
 var DEFAULT = { value: "", label: "Default" };
 var SYSTEMS = [
   { value: "linux", label: "Linux" },
@@ -9030,10 +9514,10 @@ function editMachine(subject) {
       hyperv: word(spec.hyperv),
       nested: word(spec.nested)
     },
-    form: (form) => /* @__PURE__ */ jsxs85(Fragment70, { children: [
-      /* @__PURE__ */ jsxs85(Columns, { children: [
-        /* @__PURE__ */ jsx94(SelectField, { label: "Machine type", options: MACHINES, ...form.bind("machine") }),
-        /* @__PURE__ */ jsx94(
+    form: (form) => /* @__PURE__ */ jsxs89(Fragment73, { children: [
+      /* @__PURE__ */ jsxs89(Columns, { children: [
+        /* @__PURE__ */ jsx99(SelectField, { label: "Machine type", options: MACHINES, ...form.bind("machine") }),
+        /* @__PURE__ */ jsx99(
           SelectField,
           {
             label: "Guest system",
@@ -9041,10 +9525,10 @@ function editMachine(subject) {
             ...form.bind("os")
           }
         ),
-        /* @__PURE__ */ jsx94(SelectField, { label: "TPM", options: SWITCH, ...form.bind("tpm") }),
-        /* @__PURE__ */ jsx94(SelectField, { label: "Secure Boot", options: SWITCH, ...form.bind("secureBoot") })
+        /* @__PURE__ */ jsx99(SelectField, { label: "TPM", options: SWITCH, ...form.bind("tpm") }),
+        /* @__PURE__ */ jsx99(SelectField, { label: "Secure Boot", options: SWITCH, ...form.bind("secureBoot") })
       ] }),
-      /* @__PURE__ */ jsx94(
+      /* @__PURE__ */ jsx99(
         TextField,
         {
           label: "Boot order",
@@ -9053,13 +9537,13 @@ function editMachine(subject) {
           ...form.bind("order")
         }
       ),
-      /* @__PURE__ */ jsx94(More, { children: /* @__PURE__ */ jsxs85(Columns, { children: [
-        /* @__PURE__ */ jsx94(SelectField, { label: "Display", options: [DEFAULT, "vga", "none"], ...form.bind("display") }),
-        /* @__PURE__ */ jsx94(SelectField, { label: "USB tablet", options: SWITCH, ...form.bind("tablet") }),
-        /* @__PURE__ */ jsx94(SelectField, { label: "CD-ROM bus", options: [DEFAULT, "sata", "scsi"], ...form.bind("cdromBus") }),
-        /* @__PURE__ */ jsx94(SelectField, { label: "Real-time clock", options: [DEFAULT, "utc", "local"], ...form.bind("rtc") }),
-        /* @__PURE__ */ jsx94(SelectField, { label: "Hyper-V enlightenments", options: SWITCH, ...form.bind("hyperv") }),
-        /* @__PURE__ */ jsx94(SelectField, { label: "Nested virtualization", options: SWITCH, ...form.bind("nested") })
+      /* @__PURE__ */ jsx99(More, { children: /* @__PURE__ */ jsxs89(Columns, { children: [
+        /* @__PURE__ */ jsx99(SelectField, { label: "Display", options: [DEFAULT, "vga", "none"], ...form.bind("display") }),
+        /* @__PURE__ */ jsx99(SelectField, { label: "USB tablet", options: SWITCH, ...form.bind("tablet") }),
+        /* @__PURE__ */ jsx99(SelectField, { label: "CD-ROM bus", options: [DEFAULT, "sata", "scsi"], ...form.bind("cdromBus") }),
+        /* @__PURE__ */ jsx99(SelectField, { label: "Real-time clock", options: [DEFAULT, "utc", "local"], ...form.bind("rtc") }),
+        /* @__PURE__ */ jsx99(SelectField, { label: "Hyper-V enlightenments", options: SWITCH, ...form.bind("hyperv") }),
+        /* @__PURE__ */ jsx99(SelectField, { label: "Nested virtualization", options: SWITCH, ...form.bind("nested") })
       ] }) })
     ] }),
     edits: (values) => ({
@@ -9099,7 +9583,7 @@ var KEYBOARDS = [
 ];
 
 // src/screens/vms/hardware/settings.tsx
-import { Fragment as Fragment71, jsx as jsx95, jsxs as jsxs86 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment74, jsx as jsx100, jsxs as jsxs90 } from "./lib-preact-3d10af82.js";
 var sizeText2 = (size) => /^\d+$/.test(String(size)) ? `${parseSize(size) / 1024}KiB` : String(size ?? "");
 function editCompute(subject) {
   const { vm, spec } = subject;
@@ -9114,14 +9598,14 @@ function editCompute(subject) {
       cpu: spec.cpu ?? "baseline",
       cpuFlags: spec.cpu_flags?.join(", ") ?? ""
     },
-    form: (form) => /* @__PURE__ */ jsxs86(Fragment71, { children: [
-      /* @__PURE__ */ jsxs86(Columns, { children: [
-        /* @__PURE__ */ jsx95(NumberField, { label: "vCPUs", required: true, min: 1, max: 254, ...form.bind("cpus") }),
-        /* @__PURE__ */ jsx95(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
-        /* @__PURE__ */ jsx95(NumberField, { label: "Hot-plug limit for vCPUs", min: 1, max: 64, placeholder: "8", ...form.bind("cpusMax") }),
-        /* @__PURE__ */ jsx95(SizeField, { label: "Hot-plug limit for memory", placeholder: "No hot-plug", ...form.bind("memoryMax") })
+    form: (form) => /* @__PURE__ */ jsxs90(Fragment74, { children: [
+      /* @__PURE__ */ jsxs90(Columns, { children: [
+        /* @__PURE__ */ jsx100(NumberField, { label: "vCPUs", required: true, min: 1, max: 254, ...form.bind("cpus") }),
+        /* @__PURE__ */ jsx100(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
+        /* @__PURE__ */ jsx100(NumberField, { label: "Hot-plug limit for vCPUs", min: 1, max: 64, placeholder: "8", ...form.bind("cpusMax") }),
+        /* @__PURE__ */ jsx100(SizeField, { label: "Hot-plug limit for memory", placeholder: "No hot-plug", ...form.bind("memoryMax") })
       ] }),
-      /* @__PURE__ */ jsx95(
+      /* @__PURE__ */ jsx100(
         SelectField,
         {
           label: "CPU model",
@@ -9135,7 +9619,7 @@ function editCompute(subject) {
           ...form.bind("cpu")
         }
       ),
-      /* @__PURE__ */ jsx95(TextField, { label: "CPU flags", hint: "+aes requires a feature, -avx512f hides one.", ...form.bind("cpuFlags") })
+      /* @__PURE__ */ jsx100(TextField, { label: "CPU flags", hint: "+aes requires a feature, -avx512f hides one.", ...form.bind("cpuFlags") })
     ] }),
     valid: ({ cpus, memory }) => cpus > 0 && parseSize(memory) > 0,
     edits: (values) => ({
@@ -9164,8 +9648,8 @@ function editHa(subject, label = "Edit") {
       ready: ha.ready ?? "",
       heartbeat: ha.heartbeat ?? ""
     },
-    form: (form) => /* @__PURE__ */ jsxs86(Fragment71, { children: [
-      /* @__PURE__ */ jsx95(
+    form: (form) => /* @__PURE__ */ jsxs90(Fragment74, { children: [
+      /* @__PURE__ */ jsx100(
         CheckField,
         {
           label: "Restart on another node if its node fails",
@@ -9173,9 +9657,9 @@ function editHa(subject, label = "Edit") {
           ...form.bind("enabled")
         }
       ),
-      /* @__PURE__ */ jsx95(CheckField, { label: "Return to the node that a rule prefers", ...form.bind("failback") }),
-      /* @__PURE__ */ jsxs86(Columns, { children: [
-        /* @__PURE__ */ jsx95(
+      /* @__PURE__ */ jsx100(CheckField, { label: "Return to the node that a rule prefers", ...form.bind("failback") }),
+      /* @__PURE__ */ jsxs90(Columns, { children: [
+        /* @__PURE__ */ jsx100(
           NumberField,
           {
             label: "Priority",
@@ -9187,13 +9671,13 @@ function editHa(subject, label = "Edit") {
             ...form.bind("priority")
           }
         ),
-        /* @__PURE__ */ jsx95(TextField, { label: "Start after", hint: "Names of VMs.", ...form.bind("after") })
+        /* @__PURE__ */ jsx100(TextField, { label: "Start after", hint: "Names of VMs.", ...form.bind("after") })
       ] }),
-      /* @__PURE__ */ jsx95(More, { children: /* @__PURE__ */ jsxs86(Columns, { children: [
-        /* @__PURE__ */ jsx95(NumberField, { label: "Retries on its node", placeholder: "1", min: 0, max: 10, ...form.bind("restarts") }),
-        /* @__PURE__ */ jsx95(NumberField, { label: "Other nodes to try", placeholder: "1", min: 0, max: 10, ...form.bind("relocations") }),
-        /* @__PURE__ */ jsx95(TextField, { label: "Readiness probe", hint: probe, ...form.bind("ready") }),
-        /* @__PURE__ */ jsx95(TextField, { label: "Liveness probe", hint: probe, ...form.bind("heartbeat") })
+      /* @__PURE__ */ jsx100(More, { children: /* @__PURE__ */ jsxs90(Columns, { children: [
+        /* @__PURE__ */ jsx100(NumberField, { label: "Retries on its node", placeholder: "1", min: 0, max: 10, ...form.bind("restarts") }),
+        /* @__PURE__ */ jsx100(NumberField, { label: "Other nodes to try", placeholder: "1", min: 0, max: 10, ...form.bind("relocations") }),
+        /* @__PURE__ */ jsx100(TextField, { label: "Readiness probe", hint: probe, ...form.bind("ready") }),
+        /* @__PURE__ */ jsx100(TextField, { label: "Liveness probe", hint: probe, ...form.bind("heartbeat") })
       ] }) })
     ] }),
     edits: (values) => ({
@@ -9236,20 +9720,20 @@ function editOptions(subject) {
       order: startup.order ?? NaN,
       delay: startup.delay ?? ""
     },
-    form: (form) => /* @__PURE__ */ jsxs86(Fragment71, { children: [
-      /* @__PURE__ */ jsx95(TextField, { label: "Notes", rows: 3, ...form.bind("description") }),
-      /* @__PURE__ */ jsx95(TextField, { label: "Tags", hint: "Separated by commas.", ...form.bind("tags") }),
-      boot.kernel && /* @__PURE__ */ jsx95(TextField, { label: "Kernel command line", mono: true, ...form.bind("cmdline") }),
-      /* @__PURE__ */ jsxs86(Columns, { children: [
-        !boot.kernel && !boot.firmware && /* @__PURE__ */ jsx95(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") }),
-        /* @__PURE__ */ jsx95(SelectField, { label: "When its node boots", options: ON_BOOT, ...form.bind("onBoot") })
+    form: (form) => /* @__PURE__ */ jsxs90(Fragment74, { children: [
+      /* @__PURE__ */ jsx100(TextField, { label: "Notes", rows: 3, ...form.bind("description") }),
+      /* @__PURE__ */ jsx100(TextField, { label: "Tags", hint: "Separated by commas.", ...form.bind("tags") }),
+      boot.kernel && /* @__PURE__ */ jsx100(TextField, { label: "Kernel command line", mono: true, ...form.bind("cmdline") }),
+      /* @__PURE__ */ jsxs90(Columns, { children: [
+        !boot.kernel && !boot.firmware && /* @__PURE__ */ jsx100(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") }),
+        /* @__PURE__ */ jsx100(SelectField, { label: "When its node boots", options: ON_BOOT, ...form.bind("onBoot") })
       ] }),
-      can("operator") && /* @__PURE__ */ jsxs86(Columns, { children: [
-        /* @__PURE__ */ jsx95(NumberField, { label: "Start order", hint: "Lower numbers start first.", min: 0, ...form.bind("order") }),
-        /* @__PURE__ */ jsx95(TextField, { label: "Delay after its start", hint: "Such as 30s.", ...form.bind("delay") })
+      can("operator") && /* @__PURE__ */ jsxs90(Columns, { children: [
+        /* @__PURE__ */ jsx100(NumberField, { label: "Start order", hint: "Lower numbers start first.", min: 0, ...form.bind("order") }),
+        /* @__PURE__ */ jsx100(TextField, { label: "Delay after its start", hint: "Such as 30s.", ...form.bind("delay") })
       ] }),
-      vm.display && /* @__PURE__ */ jsx95(SelectField, { label: "Keyboard layout", options: LAYOUTS, ...form.bind("keyboard") }),
-      /* @__PURE__ */ jsx95(CheckField, { label: "Protect against deletion", ...form.bind("protected") })
+      vm.display && /* @__PURE__ */ jsx100(SelectField, { label: "Keyboard layout", options: LAYOUTS, ...form.bind("keyboard") }),
+      /* @__PURE__ */ jsx100(CheckField, { label: "Protect against deletion", ...form.bind("protected") })
     ] }),
     edits: (values) => ({
       description: values.description,
@@ -9266,7 +9750,7 @@ function editOptions(subject) {
 }
 
 // src/screens/vms/create/image.tsx
-import { jsx as jsx96, jsxs as jsxs87 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx101, jsxs as jsxs91 } from "./lib-preact-3d10af82.js";
 var NO_NETWORK = "-";
 var DEFAULT_NETWORK = "default";
 var ownTags = () => can("Vms.Create") ? [] : session.value?.create_tags ?? [];
@@ -9283,12 +9767,12 @@ var initial = (iso) => ({
   cpus: 2,
   memory: "2GiB",
   disk: iso ? "32GiB" : "20GiB",
-  pool: "",
-  network: "",
+  pool: query("pool"),
+  network: query("network"),
   vlan: NaN,
   os: iso ? "linux" : "",
   firmware: "bios",
-  ha: false,
+  ha: query("ha") === "true",
   start: true,
   guest: guestValues()
 });
@@ -9359,7 +9843,7 @@ function FromImage({ iso }) {
   const network = form.values.network || (usualNetwork ?? (offersDefault ? DEFAULT_NETWORK : NO_NETWORK));
   const hasVlans = !!existing?.some((it) => it.name === network && !isOverlay(it));
   const sourcePool = from === "Pool" ? form.values.reference.split("/")[0] : "";
-  const usualPool = pools.find(({ kind }) => !["local-dir", "lvm-thin"].includes(kind)) ?? pools[0];
+  const usualPool = pools.find(({ kind }) => !["local-dir", "lvm-thin", "zfs"].includes(kind)) ?? pools[0];
   const values = {
     ...form.values,
     pool: form.values.pool || !iso && sourcePool || (usualPool?.name ?? ""),
@@ -9372,8 +9856,8 @@ function FromImage({ iso }) {
   };
   const missing = missingOf(values, iso);
   const header = headerOf(values, iso);
-  const check2 = useDryRun(!missing && JSON.stringify(header), async (signal11) => {
-    return (await request({ ...header, dry_run: true }, { signal: signal11 }))?.vm?.document ?? "";
+  const check3 = useDryRun(!missing && JSON.stringify(header), async (signal12) => {
+    return (await request({ ...header, dry_run: true }, { signal: signal12 }))?.vm?.document ?? "";
   });
   const create = async (work) => {
     const hash = values.guest.password && await hashPassword(values.guest.password);
@@ -9384,25 +9868,25 @@ function FromImage({ iso }) {
   const choices = from === "Pool" ? imageOptions(images, iso ? "iso" : "disk") : (catalogue.data?.images ?? []).map(({ name, description }) => ({ value: name, label: description || name }));
   const what = iso ? "ISO" : "Image";
   const imageBytes = images?.find((image) => imageId(image) === values.reference)?.size_bytes;
-  return /* @__PURE__ */ jsxs87(
+  return /* @__PURE__ */ jsxs91(
     CreateForm,
     {
       missing,
-      check: check2,
+      check: check3,
       amounts: {
         cpus: values.cpus,
         memory_bytes: parseSize(values.memory),
         disk_bytes: parseSize(values.disk) || imageBytes
       },
       command: commandOf(values, iso),
-      options: /* @__PURE__ */ jsx96(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx101(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create,
       children: [
-        /* @__PURE__ */ jsxs87(
+        /* @__PURE__ */ jsxs91(
           Card,
           {
             title: "Source",
-            actions: sources.length > 1 && /* @__PURE__ */ jsx96(
+            actions: sources.length > 1 && /* @__PURE__ */ jsx101(
               Segmented,
               {
                 label: "Source",
@@ -9412,14 +9896,14 @@ function FromImage({ iso }) {
               }
             ),
             children: [
-              from === "Upload" ? /* @__PURE__ */ jsx96(
+              from === "Upload" ? /* @__PURE__ */ jsx101(
                 FileField,
                 {
                   label: `${what} file`,
                   hint: iso ? void 0 : "Such as raw, qcow2 or VMDK. It may be compressed.",
                   onChange: ([file]) => form.set({ file })
                 }
-              ) : from === "URL" ? /* @__PURE__ */ jsx96(TextField, { label: `${what} URL`, type: "url", hint: "The node downloads it.", ...form.bind("reference") }) : /* @__PURE__ */ jsx96(
+              ) : from === "URL" ? /* @__PURE__ */ jsx101(TextField, { label: `${what} URL`, type: "url", hint: "The node downloads it.", ...form.bind("reference") }) : /* @__PURE__ */ jsx101(
                 SelectField,
                 {
                   label: what,
@@ -9431,15 +9915,15 @@ function FromImage({ iso }) {
                   ...form.bind("reference")
                 }
               ),
-              from === "Catalogue" && /* @__PURE__ */ jsx96(ErrorNotice, { error: catalogue.error }),
-              ["URL", "Upload"].includes(from) && /* @__PURE__ */ jsx96(TextField, { label: "SHA-256", placeholder: "Optional", mono: true, ...form.bind("sha256") })
+              from === "Catalogue" && /* @__PURE__ */ jsx101(ErrorNotice, { error: catalogue.error }),
+              ["URL", "Upload"].includes(from) && /* @__PURE__ */ jsx101(TextField, { label: "SHA-256", placeholder: "Optional", mono: true, ...form.bind("sha256") })
             ]
           }
         ),
-        /* @__PURE__ */ jsxs87(Card, { title: "General", children: [
-          /* @__PURE__ */ jsxs87(Columns, { children: [
-            /* @__PURE__ */ jsx96(NameField2, { ...form.bind("name") }),
-            /* @__PURE__ */ jsx96(
+        /* @__PURE__ */ jsxs91(Card, { title: "General", children: [
+          /* @__PURE__ */ jsxs91(Columns, { children: [
+            /* @__PURE__ */ jsx101(NameField2, { ...form.bind("name") }),
+            /* @__PURE__ */ jsx101(
               TextField,
               {
                 label: "Tags",
@@ -9447,16 +9931,16 @@ function FromImage({ iso }) {
                 ...form.bind("tags")
               }
             ),
-            /* @__PURE__ */ jsx96(NodeField, { label: "Node", ...form.bind("node") })
+            /* @__PURE__ */ jsx101(NodeField, { label: "Node", ...form.bind("node") })
           ] }),
-          /* @__PURE__ */ jsx96(CheckField, { label: "High availability", hint: "Restart on another node if its node fails.", ...form.bind("ha") }),
-          /* @__PURE__ */ jsxs87(More, { label: "Notes and ID", children: [
-            /* @__PURE__ */ jsx96(TextField, { label: "Notes", rows: 2, ...form.bind("description") }),
-            /* @__PURE__ */ jsx96(NumberField, { label: "Numeric ID", min: 100, placeholder: "The lowest free one", ...form.bind("vmid") })
+          /* @__PURE__ */ jsx101(CheckField, { label: "High availability", hint: "Restart on another node if its node fails.", ...form.bind("ha") }),
+          /* @__PURE__ */ jsxs91(More, { label: "Notes and ID", children: [
+            /* @__PURE__ */ jsx101(TextField, { label: "Notes", rows: 2, ...form.bind("description") }),
+            /* @__PURE__ */ jsx101(NumberField, { label: "Numeric ID", min: 100, placeholder: "The lowest free one", ...form.bind("vmid") })
           ] })
         ] }),
-        /* @__PURE__ */ jsxs87(Card, { title: "Hardware", children: [
-          /* @__PURE__ */ jsx96(
+        /* @__PURE__ */ jsxs91(Card, { title: "Hardware", children: [
+          /* @__PURE__ */ jsx101(
             SelectField,
             {
               label: "Guest system",
@@ -9466,12 +9950,12 @@ function FromImage({ iso }) {
               onChange: (os) => form.set(os === "windows" ? { os, firmware: "uefi" } : { os })
             }
           ),
-          /* @__PURE__ */ jsxs87(Columns, { children: [
-            /* @__PURE__ */ jsx96(NumberField, { label: "vCPUs", required: true, min: 1, max: 254, ...form.bind("cpus") }),
-            /* @__PURE__ */ jsx96(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
-            /* @__PURE__ */ jsx96(SizeField, { label: "Disk size", required: iso, placeholder: iso ? "" : "As the image", ...form.bind("disk") })
+          /* @__PURE__ */ jsxs91(Columns, { children: [
+            /* @__PURE__ */ jsx101(NumberField, { label: "vCPUs", required: true, min: 1, max: 254, ...form.bind("cpus") }),
+            /* @__PURE__ */ jsx101(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
+            /* @__PURE__ */ jsx101(SizeField, { label: "Disk size", required: iso, placeholder: iso ? "" : "As the image", ...form.bind("disk") })
           ] }),
-          /* @__PURE__ */ jsx96(
+          /* @__PURE__ */ jsx101(
             SelectField,
             {
               label: "Pool for the disk",
@@ -9481,8 +9965,8 @@ function FromImage({ iso }) {
               value: values.pool
             }
           ),
-          /* @__PURE__ */ jsxs87(Columns, { children: [
-            /* @__PURE__ */ jsx96(
+          /* @__PURE__ */ jsxs91(Columns, { children: [
+            /* @__PURE__ */ jsx101(
               SelectField,
               {
                 label: "Network",
@@ -9495,7 +9979,7 @@ function FromImage({ iso }) {
                 value: values.network
               }
             ),
-            /* @__PURE__ */ jsx96(
+            /* @__PURE__ */ jsx101(
               NumberField,
               {
                 label: "VLAN",
@@ -9506,15 +9990,15 @@ function FromImage({ iso }) {
                 ...form.bind("vlan")
               }
             ),
-            /* @__PURE__ */ jsx96(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") })
+            /* @__PURE__ */ jsx101(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") })
           ] })
         ] }),
-        !iso && /* @__PURE__ */ jsx96(
+        !iso && /* @__PURE__ */ jsx101(
           Card,
           {
             title: "First boot",
             description: "For images with cloud-init. Set a password or a key to be able to log in.",
-            children: /* @__PURE__ */ jsx96(GuestFields, { ...form.bind("guest") })
+            children: /* @__PURE__ */ jsx101(GuestFields, { ...form.bind("guest") })
           }
         )
       ]
@@ -9523,7 +10007,7 @@ function FromImage({ iso }) {
 }
 
 // src/screens/vms/create/import.tsx
-import { Fragment as Fragment72, jsx as jsx97, jsxs as jsxs88 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment75, jsx as jsx102, jsxs as jsxs92 } from "./lib-preact-3d10af82.js";
 var DEFINITION = /\.(ova|ovf|vmx|conf|xml|vma(\.\w+)?)$/i;
 var STORAGE_CFG = "storage.cfg";
 var DROP = "/drop";
@@ -9539,20 +10023,20 @@ var INITIAL2 = {
   remedies: {}
 };
 var COLUMNS19 = [
-  { title: "Setting", cell: (row) => /* @__PURE__ */ jsx97("code", { children: row.key }) },
-  { title: "Outcome", cell: (row) => /* @__PURE__ */ jsx97(Badge, { tone: row.tone, children: row.outcome }) },
+  { title: "Setting", cell: (row) => /* @__PURE__ */ jsx102("code", { children: row.key }) },
+  { title: "Outcome", cell: (row) => /* @__PURE__ */ jsx102(Badge, { tone: row.tone, children: row.outcome }) },
   {
     title: "Details",
     wrap: true,
-    cell: (row) => /* @__PURE__ */ jsxs88(Fragment72, { children: [
-      /* @__PURE__ */ jsx97("div", { children: row.detail }),
-      /* @__PURE__ */ jsx97("div", { class: "muted", children: row.value })
+    cell: (row) => /* @__PURE__ */ jsxs92(Fragment75, { children: [
+      /* @__PURE__ */ jsx102("div", { children: row.detail }),
+      /* @__PURE__ */ jsx102("div", { class: "muted", children: row.value })
     ] })
   }
 ];
 function Report({ result }) {
   const rows = (settings, outcome, tone) => settings.map((setting) => ({ ...setting, outcome, tone }));
-  return /* @__PURE__ */ jsx97(Card, { title: "What happens to each setting", flush: true, children: /* @__PURE__ */ jsx97(
+  return /* @__PURE__ */ jsx102(Card, { title: "What happens to each setting", flush: true, children: /* @__PURE__ */ jsx102(
     Table,
     {
       label: "Settings",
@@ -9568,29 +10052,29 @@ function Report({ result }) {
 }
 function Remedies({ form, blocking }) {
   const { remedies, files } = form.values;
-  const keys = [.../* @__PURE__ */ new Set([...Object.keys(remedies), ...blocking.map(({ key }) => key)])].sort();
+  const keys = [.../* @__PURE__ */ new Set([...Object.keys(remedies), ...blocking.map(({ key: key2 }) => key2)])].sort();
   if (keys.length === 0) return null;
   const options3 = [
     { value: "", label: "As in the source" },
     { value: DROP, label: "Import without it" },
     ...files.filter(({ name }) => !DEFINITION.test(name)).map(({ name }) => ({ value: name, label: `Read from ${name}` }))
   ];
-  return /* @__PURE__ */ jsx97(Card, { title: "Settings that need a decision", children: keys.map((key) => /* @__PURE__ */ jsx97(
+  return /* @__PURE__ */ jsx102(Card, { title: "Settings that need a decision", children: keys.map((key2) => /* @__PURE__ */ jsx102(
     SelectField,
     {
-      label: key,
-      error: capitalize(blocking.find((setting) => setting.key === key)?.detail ?? ""),
+      label: key2,
+      error: capitalize(blocking.find((setting) => setting.key === key2)?.detail ?? ""),
       options: options3,
-      value: remedies[key] ?? "",
-      onChange: (remedy) => form.set({ remedies: { ...remedies, [key]: remedy } })
+      value: remedies[key2] ?? "",
+      onChange: (remedy) => form.set({ remedies: { ...remedies, [key2]: remedy } })
     },
-    key
+    key2
   )) });
 }
 var blockedBy = ({ blocking }) => new ApiError(
   409,
   "blocked",
-  `These settings need a decision, at the end of the form: ${someOf(blocking.map(({ key }) => key))}.`
+  `These settings need a decision, at the end of the form: ${someOf(blocking.map(({ key: key2 }) => key2))}.`
 );
 function FromImport() {
   const form = useForm(INITIAL2);
@@ -9601,7 +10085,7 @@ function FromImport() {
   const storageCfg = files.find((file) => file.name === STORAGE_CFG);
   const remedies = Object.entries(form.values.remedies).filter(([, remedy]) => remedy);
   const disks = remedies.filter(([, remedy]) => remedy !== DROP);
-  const drop = remedies.filter(([, remedy]) => remedy === DROP).map(([key2]) => key2);
+  const drop = remedies.filter(([, remedy]) => remedy === DROP).map(([key3]) => key3);
   const networks = [...form.values.networks.matchAll(/\s*([^,=]+?)\s*=\s*([^,\s]+)/g)].map(
     ([, source = "", network = ""]) => [source, network]
   );
@@ -9616,9 +10100,9 @@ function FromImport() {
     return (await transfer("/imports/vm", whole, { ...work, file })).result;
   };
   const missing = !main ? "Choose the VM's files." : !!name && !isName(name) && "Correct the name.";
-  const key = JSON.stringify([header, files.map((file) => [file.name, file.lastModified])]);
-  const { answer, error } = useDryRun(!missing && key, (signal11) => request(true, { signal: signal11 }));
-  return /* @__PURE__ */ jsxs88(
+  const key2 = JSON.stringify([header, files.map((file) => [file.name, file.lastModified])]);
+  const { answer, error } = useDryRun(!missing && key2, (signal12) => request(true, { signal: signal12 }));
+  return /* @__PURE__ */ jsxs92(
     CreateForm,
     {
       submit: "Import VM",
@@ -9629,7 +10113,7 @@ function FromImport() {
         [option("--node", node), option("--disk-format", format !== "raw" && format), unique && "--unique"],
         networks.map((pair) => option("--network", pair.join("="))),
         disks.map((pair) => option("--disk", pair.join("="))),
-        drop.map((key2) => option("--drop", key2)),
+        drop.map((key3) => option("--drop", key3)),
         storageCfg && option("--storage-cfg", STORAGE_CFG)
       ),
       create: async (work) => {
@@ -9638,7 +10122,7 @@ function FromImport() {
         return { name: result?.vm?.name ?? name };
       },
       children: [
-        /* @__PURE__ */ jsx97(Card, { title: "Source", children: /* @__PURE__ */ jsx97(
+        /* @__PURE__ */ jsx102(Card, { title: "Source", children: /* @__PURE__ */ jsx102(
           FileField,
           {
             label: "Files",
@@ -9647,16 +10131,16 @@ function FromImport() {
             onChange: (files2) => form.set({ files: files2, remedies: {} })
           }
         ) }),
-        /* @__PURE__ */ jsxs88(Card, { title: "General", children: [
-          /* @__PURE__ */ jsxs88(Columns, { children: [
-            /* @__PURE__ */ jsx97(NameField2, { placeholder: "As in the source", ...form.bind("name") }),
-            /* @__PURE__ */ jsx97(NodeField, { label: "Node", ...form.bind("node") })
+        /* @__PURE__ */ jsxs92(Card, { title: "General", children: [
+          /* @__PURE__ */ jsxs92(Columns, { children: [
+            /* @__PURE__ */ jsx102(NameField2, { placeholder: "As in the source", ...form.bind("name") }),
+            /* @__PURE__ */ jsx102(NodeField, { label: "Node", ...form.bind("node") })
           ] }),
-          /* @__PURE__ */ jsxs88(Columns, { children: [
-            /* @__PURE__ */ jsx97(SelectField, { label: "Pool for the disks", options: pools.map(poolOption), ...form.bind("pool"), value: pool }),
-            /* @__PURE__ */ jsx97(SelectField, { label: "Disk format", options: ["raw", "qcow2"], ...form.bind("format") })
+          /* @__PURE__ */ jsxs92(Columns, { children: [
+            /* @__PURE__ */ jsx102(SelectField, { label: "Pool for the disks", options: pools.map(poolOption), ...form.bind("pool"), value: pool }),
+            /* @__PURE__ */ jsx102(SelectField, { label: "Disk format", options: ["raw", "qcow2"], ...form.bind("format") })
           ] }),
-          /* @__PURE__ */ jsx97(
+          /* @__PURE__ */ jsx102(
             TextField,
             {
               label: "Networks",
@@ -9665,7 +10149,7 @@ function FromImport() {
               ...form.bind("networks")
             }
           ),
-          /* @__PURE__ */ jsx97(
+          /* @__PURE__ */ jsx102(
             CheckField,
             {
               label: "New MAC addresses and a new ID",
@@ -9674,8 +10158,8 @@ function FromImport() {
             }
           )
         ] }),
-        /* @__PURE__ */ jsx97(Remedies, { form, blocking: answer?.blocking ?? [] }),
-        answer && /* @__PURE__ */ jsx97(Report, { result: answer })
+        /* @__PURE__ */ jsx102(Remedies, { form, blocking: answer?.blocking ?? [] }),
+        answer && /* @__PURE__ */ jsx102(Report, { result: answer })
       ]
     }
   );
@@ -9683,63 +10167,63 @@ function FromImport() {
 
 // src/screens/vms/create/template.tsx
 import { LayoutTemplate as LayoutTemplate2 } from "./lib-lucide-a0a83696.js";
-import { jsx as jsx98, jsxs as jsxs89 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx103, jsxs as jsxs93 } from "./lib-preact-3d10af82.js";
 function Choose({ vms: vms2, templates, first }) {
   const form = useForm({ template: first.name, name: "", start: true });
-  const { name, start } = form.values;
+  const { name, start: start2 } = form.values;
   const template = templates.find((vm) => vm.name === form.values.template) ?? first;
   const spec = useDocument2(template.name).data?.value;
   const disks = spec?.disks?.filter((disk) => !disk.readonly) ?? [];
   const taken = vms2.some((vm) => vm.name === name);
-  const create = async ({ signal: signal11 }) => {
+  const create = async ({ signal: signal12 }) => {
     const { task_id } = await post(template.name, "clone", { name, create: true });
-    signal11.addEventListener("abort", () => void api.post(url`/tasks/${task_id}/cancel`).catch(() => void 0));
+    signal12.addEventListener("abort", () => void api.post(url`/tasks/${task_id}/cancel`).catch(() => void 0));
     const task = await taskEnd(task_id);
     if (task.state !== "done") throw new Error(task.error);
-    return { name, startTask: start ? (await post(name, "start")).task_id : void 0 };
+    return { name, startTask: start2 ? (await post(name, "start")).task_id : void 0 };
   };
-  return /* @__PURE__ */ jsxs89(
+  return /* @__PURE__ */ jsxs93(
     CreateForm,
     {
       missing: !isName(name) && "Give the VM a name.",
       check: taken ? { error: new ApiError(409, "vm-exists", `There is a VM named ${name} already.`) } : { answer: "" },
       amounts: { ...template, disk_bytes: sum(disks, (disk) => parseSize(disk.size) || 0) },
-      command: clusterctl("vm", "clone", template.name, name || "NAME", start && "--start"),
-      options: /* @__PURE__ */ jsx98(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      command: clusterctl("vm", "clone", template.name, name || "NAME", start2 && "--start"),
+      options: /* @__PURE__ */ jsx103(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create,
       children: [
-        /* @__PURE__ */ jsxs89(Card, { title: "Source", children: [
-          /* @__PURE__ */ jsx98(SelectField, { label: "Template", options: templates.map((vm) => vm.name), ...form.bind("template") }),
-          /* @__PURE__ */ jsx98(
+        /* @__PURE__ */ jsxs93(Card, { title: "Source", children: [
+          /* @__PURE__ */ jsx103(SelectField, { label: "Template", options: templates.map((vm) => vm.name), ...form.bind("template") }),
+          /* @__PURE__ */ jsx103(
             Facts,
             {
               items: [
                 ["Size", `${plural(template.cpus, "vCPU")}, ${bytes(template.memory_bytes)}`],
                 ["Disks to copy", disks.map((disk) => disk.image).join(", ")],
                 ["Networks", spec?.nics?.map((nic) => nic.network).join(", ")],
-                ["Notes", spec?.description && /* @__PURE__ */ jsx98("span", { class: "vm-notes", children: spec.description })]
+                ["Notes", spec?.description && /* @__PURE__ */ jsx103("span", { class: "vm-notes", children: spec.description })]
               ]
             }
           )
         ] }),
-        /* @__PURE__ */ jsx98(Card, { title: "General", children: /* @__PURE__ */ jsx98(NameField2, { ...form.bind("name") }) })
+        /* @__PURE__ */ jsx103(Card, { title: "General", children: /* @__PURE__ */ jsx103(NameField2, { ...form.bind("name") }) })
       ]
     }
   );
 }
 function FromTemplate() {
-  return /* @__PURE__ */ jsx98(Loaded, { from: useVms(), children: ({ vms: vms2 }) => {
+  return /* @__PURE__ */ jsx103(Loaded, { from: useVms(), children: ({ vms: vms2 }) => {
     const templates = vms2.filter((vm) => vm.template);
-    if (templates[0]) return /* @__PURE__ */ jsx98(Choose, { vms: vms2, templates, first: templates[0] });
-    return /* @__PURE__ */ jsx98(Card, { flush: true, children: /* @__PURE__ */ jsx98(Empty, { icon: LayoutTemplate2, title: "No templates yet", children: "Prepare a VM, shut it down, and choose \u201CConvert to template\u201D in its menu." }) });
+    if (templates[0]) return /* @__PURE__ */ jsx103(Choose, { vms: vms2, templates, first: templates[0] });
+    return /* @__PURE__ */ jsx103(Card, { flush: true, children: /* @__PURE__ */ jsx103(Empty, { icon: LayoutTemplate2, title: "No templates yet", children: "Prepare a VM, shut it down, and choose \u201CConvert to template\u201D in its menu." }) });
   } });
 }
 
 // src/screens/vms/create/page.tsx
-import { Fragment as Fragment73, jsx as jsx99, jsxs as jsxs90 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment76, jsx as jsx104, jsxs as jsxs94 } from "./lib-preact-3d10af82.js";
 var WAYS = [
-  { id: "image", label: "Image", hint: "A ready-made disk", Icon: Cloud, Form: () => /* @__PURE__ */ jsx99(FromImage, { iso: false }) },
-  { id: "iso", label: "ISO", hint: "Run an installer", Icon: Disc32, Form: () => /* @__PURE__ */ jsx99(FromImage, { iso: true }) },
+  { id: "image", label: "Image", hint: "A ready-made disk", Icon: Cloud, Form: () => /* @__PURE__ */ jsx104(FromImage, { iso: false }) },
+  { id: "iso", label: "ISO", hint: "Run an installer", Icon: Disc32, Form: () => /* @__PURE__ */ jsx104(FromImage, { iso: true }) },
   { id: "template", label: "Template", hint: "Clone a prepared VM", Icon: LayoutTemplate3, Form: FromTemplate },
   { id: "import", label: "Import", hint: "Proxmox, VMware, libvirt", Icon: Import, Form: FromImport },
   { id: "document", label: "Document", hint: "Write it in TOML", Icon: FileCode, Form: FromDocument }
@@ -9747,9 +10231,9 @@ var WAYS = [
 function CreatePage() {
   const ways = WAYS.filter(({ id }) => id !== "import" || can("Imports.ImportVm"));
   const chosen = ways.find(({ id }) => id === query("from")) ?? ways[0];
-  return /* @__PURE__ */ jsxs90(Fragment73, { children: [
-    /* @__PURE__ */ jsx99(PageHeader, { title: "Create a VM", back: { label: "Virtual machines", href: "/vms" } }),
-    /* @__PURE__ */ jsx99("div", { class: "vm-ways", role: "group", "aria-label": "Create from", children: ways.map(({ id, label, hint, Icon }) => /* @__PURE__ */ jsxs90(
+  return /* @__PURE__ */ jsxs94(Fragment76, { children: [
+    /* @__PURE__ */ jsx104(PageHeader, { title: "Create a VM", back: { label: "Virtual machines", href: "/vms" } }),
+    /* @__PURE__ */ jsx104("div", { class: "vm-ways", role: "group", "aria-label": "Create from", children: ways.map(({ id, label, hint, Icon }) => /* @__PURE__ */ jsxs94(
       "button",
       {
         type: "button",
@@ -9757,46 +10241,46 @@ function CreatePage() {
         "aria-pressed": id === chosen?.id,
         onClick: () => setQuery("from", id),
         children: [
-          /* @__PURE__ */ jsx99(Icon, {}),
-          /* @__PURE__ */ jsx99("strong", { children: label }),
-          /* @__PURE__ */ jsx99("span", { class: "hint wide-only", children: hint })
+          /* @__PURE__ */ jsx104(Icon, {}),
+          /* @__PURE__ */ jsx104("strong", { children: label }),
+          /* @__PURE__ */ jsx104("span", { class: "hint wide-only", children: hint })
         ]
       },
       id
     )) }),
-    chosen && /* @__PURE__ */ jsx99(chosen.Form, {})
+    chosen && /* @__PURE__ */ jsx104(chosen.Form, {})
   ] });
 }
 
 // src/screens/vms/list.tsx
-import { Lock as Lock2, Monitor as Monitor4, Plus as Plus15, SearchX as SearchX3, ShieldCheck as ShieldCheck7, X as X4 } from "./lib-lucide-a0a83696.js";
-import { useMemo as useMemo8, useState as useState22 } from "./lib-preact-3d10af82.js";
+import { Lock as Lock2, Monitor as Monitor4, Plus as Plus16, SearchX as SearchX3, ShieldCheck as ShieldCheck7, X as X5 } from "./lib-lucide-a0a83696.js";
+import { useMemo as useMemo9, useState as useState23 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/bulk.tsx
-import { signal as signal10 } from "./lib-preact-3d10af82.js";
-import { ArrowRightLeft as ArrowRightLeft4, OctagonX as OctagonX2, Pause as Pause2, Play as Play4, Power as Power3, RotateCw as RotateCw3, Tag, Trash2 as Trash218 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment74, jsx as jsx100, jsxs as jsxs91 } from "./lib-preact-3d10af82.js";
+import { signal as signal11 } from "./lib-preact-3d10af82.js";
+import { ArrowRightLeft as ArrowRightLeft4, OctagonX as OctagonX2, Pause as Pause2, Play as Play4, Power as Power4, RotateCw as RotateCw3, Tag, Trash2 as Trash218 } from "./lib-lucide-a0a83696.js";
+import { Fragment as Fragment77, jsx as jsx105, jsxs as jsxs95 } from "./lib-preact-3d10af82.js";
 function Outcome2({ total, failures }) {
-  if (failures.length === 0) return /* @__PURE__ */ jsxs91(Notice, { tone: "ok", children: [
+  if (failures.length === 0) return /* @__PURE__ */ jsxs95(Notice, { tone: "ok", children: [
     "Done for ",
     plural(total, "VM"),
     "."
   ] });
-  return /* @__PURE__ */ jsxs91(Fragment74, { children: [
-    /* @__PURE__ */ jsxs91(Notice, { tone: "danger", children: [
+  return /* @__PURE__ */ jsxs95(Fragment77, { children: [
+    /* @__PURE__ */ jsxs95(Notice, { tone: "danger", children: [
       "Failed for ",
       failures.length,
       " of ",
       plural(total, "VM"),
       "."
     ] }),
-    /* @__PURE__ */ jsx100(Facts, { items: failures })
+    /* @__PURE__ */ jsx105(Facts, { items: failures })
   ] });
 }
 function bulk(selected, spec) {
   const names = selected.filter((vm) => spec.applies(vm) && can(spec.needs, vm)).map((vm) => vm.name);
   const skipped = selected.length - names.length;
-  const finished = signal10();
+  const finished = signal11();
   const run2 = async (values, closed) => {
     const waiting = names.toReversed();
     const failures = [];
@@ -9822,26 +10306,26 @@ function bulk(selected, spec) {
     title: `${spec.title ?? spec.label} ${plural(names.length, "VM")}`,
     vm: "any",
     when: names.length > 0,
-    description: /* @__PURE__ */ jsxs91(Fragment74, { children: [
-      /* @__PURE__ */ jsx100("p", { children: someOf(names, 12) }),
-      skipped > 0 && /* @__PURE__ */ jsxs91("p", { children: [
+    description: /* @__PURE__ */ jsxs95(Fragment77, { children: [
+      /* @__PURE__ */ jsx105("p", { children: someOf(names, 12) }),
+      skipped > 0 && /* @__PURE__ */ jsxs95("p", { children: [
         "Skipped, because this does not apply to them: ",
         plural(skipped, "selected VM"),
         "."
       ] })
     ] }),
-    form: (form) => finished.value === void 0 ? spec.form?.(form) : /* @__PURE__ */ jsxs91("div", { class: "field", children: [
-      /* @__PURE__ */ jsxs91("span", { class: "hint", children: [
+    form: (form) => finished.value === void 0 ? spec.form?.(form) : /* @__PURE__ */ jsxs95("div", { class: "field", children: [
+      /* @__PURE__ */ jsxs95("span", { class: "hint", children: [
         finished.value,
         " of ",
         names.length,
         " finished. Cancel skips those that have not begun."
       ] }),
-      /* @__PURE__ */ jsx100(Progress, { label: "Progress", done: finished.value, total: names.length })
+      /* @__PURE__ */ jsx105(Progress, { label: "Progress", done: finished.value, total: names.length })
     ] }),
     command: (values) => spec.command(names, values),
     run: run2,
-    result: (failures) => /* @__PURE__ */ jsx100(Outcome2, { total: names.length, failures })
+    result: (failures) => /* @__PURE__ */ jsx105(Outcome2, { total: names.length, failures })
   });
 }
 var simple2 = (verb) => ({
@@ -9852,7 +10336,7 @@ var simple2 = (verb) => ({
 var graceful2 = (verb) => ({
   applies: APPLIES[verb],
   initial: GRACEFUL,
-  form: (form) => /* @__PURE__ */ jsx100(GracefulFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx105(GracefulFields, { form }),
   command: (names, values) => clusterctl("vm", verb, names, gracefulFlags(values)),
   run: (name, values) => post(name, verb, values)
 });
@@ -9863,7 +10347,7 @@ async function addTag(name, tag) {
 }
 var bulkActions = (vms2) => [
   bulk(vms2, { ...simple2("start"), label: "Start", icon: Play4, needs: "Vms.Start" }),
-  bulk(vms2, { ...graceful2("shutdown"), label: "Shut down", icon: Power3, needs: "Vms.Shutdown" }),
+  bulk(vms2, { ...graceful2("shutdown"), label: "Shut down", icon: Power4, needs: "Vms.Shutdown" }),
   bulk(vms2, {
     label: "Migrate",
     icon: ArrowRightLeft4,
@@ -9871,7 +10355,7 @@ var bulkActions = (vms2) => [
     applies: APPLIES.migrate,
     atOnce: 1,
     initial: { target: "" },
-    form: (form) => /* @__PURE__ */ jsx100(NodeField, { label: "Target node", ...form.bind("target") }),
+    form: (form) => /* @__PURE__ */ jsx105(NodeField, { label: "Target node", ...form.bind("target") }),
     command: (names, { target }) => names.map((name) => clusterctl("vm", "migrate", name, target || void 0)).join("\n"),
     run: (name, values) => post(name, "migrate", values)
   }),
@@ -9883,7 +10367,7 @@ var bulkActions = (vms2) => [
     applies: () => true,
     atOnce: 4,
     initial: { tag: "" },
-    form: (form) => /* @__PURE__ */ jsx100(TextField, { label: "Tag", required: true, pattern: "[\\w+.\\-]{1,64}", ...form.bind("tag") }),
+    form: (form) => /* @__PURE__ */ jsx105(TextField, { label: "Tag", required: true, pattern: "[\\w+.\\-]{1,64}", ...form.bind("tag") }),
     command: (names, { tag }) => {
       const tagged = new Set(vms2.filter((vm) => vm.tags.includes(tag)).map((vm) => vm.name));
       const commands = names.filter((name) => !tagged.has(name));
@@ -9904,43 +10388,43 @@ var bulkActions = (vms2) => [
     confirm: "These VMs are removed from the cluster. Deleted disks cannot be brought back.",
     confirmName: "delete",
     initial: { withDisks: mustDeleteDisks() },
-    form: (form) => /* @__PURE__ */ jsx100(DisksField, { form }),
+    form: (form) => /* @__PURE__ */ jsx105(DisksField, { form }),
     command: (names, { withDisks }) => clusterctl("vm", "delete", names, withDisks && "--with-disks"),
     run: (name, { withDisks }) => remove3(name, withDisks)
   })
 ];
 
 // src/screens/vms/list.tsx
-import { Fragment as Fragment75, jsx as jsx101, jsxs as jsxs92 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment78, jsx as jsx106, jsxs as jsxs96 } from "./lib-preact-3d10af82.js";
 var SHOWN_TAGS = 2;
-var HA_ICON = /* @__PURE__ */ jsx101(ShieldCheck7, { class: "muted", role: "img", "aria-label": "High availability" });
-var PROTECTED_ICON = /* @__PURE__ */ jsx101(Lock2, { class: "muted", role: "img", "aria-label": "Protected" });
+var HA_ICON = /* @__PURE__ */ jsx106(ShieldCheck7, { class: "muted", role: "img", "aria-label": "High availability" });
+var PROTECTED_ICON = /* @__PURE__ */ jsx106(Lock2, { class: "muted", role: "img", "aria-label": "Protected" });
 var cpuShare = ({ usage, cpus }) => usage ? usage.cpu_milli / (1e3 * cpus) : -1;
 var COLUMNS20 = [
   {
     title: "Name",
     sort: (vm) => vm.name,
-    cell: (vm) => /* @__PURE__ */ jsxs92("div", { class: "row", children: [
-      /* @__PURE__ */ jsx101("a", { class: "name truncate", href: url`/vms/${vm.name}`, children: vm.name }),
+    cell: (vm) => /* @__PURE__ */ jsxs96("div", { class: "row", children: [
+      /* @__PURE__ */ jsx106("a", { class: "name truncate", href: url`/vms/${vm.name}`, children: vm.name }),
       vm.ha && HA_ICON,
       vm.protected && PROTECTED_ICON
     ] })
   },
-  { title: "State", width: "124px", sort: stateOf, cell: (vm) => /* @__PURE__ */ jsx101(VmStatus, { vm }) },
+  { title: "State", width: "124px", sort: stateOf, cell: (vm) => /* @__PURE__ */ jsx106(VmStatus, { vm }) },
   {
     title: "ID",
     width: "68px",
     wideOnly: true,
     sort: (vm) => vm.vmid ?? 0,
-    cell: (vm) => /* @__PURE__ */ jsx101("span", { class: "muted number", children: vm.vmid })
+    cell: (vm) => /* @__PURE__ */ jsx106("span", { class: "muted number", children: vm.vmid })
   },
   { title: "Node", width: "8%", wideOnly: true, sort: (vm) => vm.node, cell: (vm) => vm.node },
   {
     title: "Tags",
     width: "16%",
     wideOnly: true,
-    cell: ({ tags }) => /* @__PURE__ */ jsxs92("div", { class: "row vm-tags", children: [
-      tags.slice(0, SHOWN_TAGS).map((tag, at) => /* @__PURE__ */ jsx101(
+    cell: ({ tags }) => /* @__PURE__ */ jsxs96("div", { class: "row vm-tags", children: [
+      tags.slice(0, SHOWN_TAGS).map((tag, at) => /* @__PURE__ */ jsx106(
         "button",
         {
           type: "button",
@@ -9951,7 +10435,7 @@ var COLUMNS20 = [
         },
         at
       )),
-      tags.length > SHOWN_TAGS && /* @__PURE__ */ jsxs92("span", { class: "muted", title: tags.join(", "), children: [
+      tags.length > SHOWN_TAGS && /* @__PURE__ */ jsxs96("span", { class: "muted", title: tags.join(", "), children: [
         "+",
         tags.length - SHOWN_TAGS
       ] })
@@ -9962,14 +10446,14 @@ var COLUMNS20 = [
     width: "12%",
     wideOnly: true,
     sort: cpuShare,
-    cell: (vm) => vm.usage ? /* @__PURE__ */ jsx101("div", { class: "vm-cpu", children: /* @__PURE__ */ jsx101(Meter, { label: "CPU", value: cpuShare(vm), max: 1, text: `${Math.round(100 * cpuShare(vm))}% of ${vm.cpus}` }) }) : /* @__PURE__ */ jsx101("span", { class: "muted", children: plural(vm.cpus, "vCPU") })
+    cell: (vm) => vm.usage ? /* @__PURE__ */ jsx106("div", { class: "vm-cpu", children: /* @__PURE__ */ jsx106(Meter, { label: "CPU", value: cpuShare(vm), max: 1, text: `${Math.round(100 * cpuShare(vm))}% of ${vm.cpus}` }) }) : /* @__PURE__ */ jsx106("span", { class: "muted", children: plural(vm.cpus, "vCPU") })
   },
   {
     title: "Memory",
     width: "17%",
     wideOnly: true,
     sort: (vm) => vm.usage?.memory_used_bytes ?? -1 / vm.memory_bytes,
-    cell: ({ usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx101(MemoryMeter, { used: usage.memory_used_bytes, all: memory_bytes }) : /* @__PURE__ */ jsx101("span", { class: "muted", children: bytes(memory_bytes) })
+    cell: ({ usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx106(MemoryMeter, { used: usage.memory_used_bytes, all: memory_bytes }) : /* @__PURE__ */ jsx106("span", { class: "muted", children: bytes(memory_bytes) })
   },
   {
     title: "Uptime",
@@ -9985,17 +10469,17 @@ var COLUMNS20 = [
     width: "56px",
     right: true,
     // The actions are made when the menu opens, not for each row.
-    cell: (vm) => (can("Vms.Start", vm) || mayClone(vm)) && /* @__PURE__ */ jsx101(Menu, { label: `Actions for ${vm.name}`, items: () => menuItems(vmActions(vm)) })
+    cell: (vm) => (can("Vms.Start", vm) || mayClone(vm)) && /* @__PURE__ */ jsx106(Menu, { label: `Actions for ${vm.name}`, items: () => menuItems(vmActions(vm)) })
   }
 ];
 function Filter2({ name, counts }) {
   const chosen = query(name);
-  return useMemo8(() => filterSelect(name, counts, chosen), [name, counts, chosen]);
+  return useMemo9(() => filterSelect(name, counts, chosen), [name, counts, chosen]);
 }
 function filterSelect(name, counts, chosen) {
   const values = [.../* @__PURE__ */ new Set([...counts.keys(), chosen])].filter(Boolean).sort();
   if (values.length === 0) return null;
-  return /* @__PURE__ */ jsxs92(
+  return /* @__PURE__ */ jsxs96(
     "select",
     {
       class: "input vm-filter",
@@ -10003,12 +10487,12 @@ function filterSelect(name, counts, chosen) {
       value: chosen,
       onChange: (event) => setQuery(name, event.currentTarget.value),
       children: [
-        /* @__PURE__ */ jsxs92("option", { value: "", children: [
+        /* @__PURE__ */ jsxs96("option", { value: "", children: [
           "All ",
           name,
           "s"
         ] }),
-        values.map((value) => /* @__PURE__ */ jsxs92("option", { value, children: [
+        values.map((value) => /* @__PURE__ */ jsxs96("option", { value, children: [
           name === "state" ? capitalize(value) : value,
           " (",
           counts.get(value) ?? 0,
@@ -10028,11 +10512,11 @@ function indexOf(vms2) {
   };
 }
 function Filtered({ all }) {
-  const vms2 = useMemo8(() => sorted(all, (vm) => vm.name, false), [all]);
+  const vms2 = useMemo9(() => sorted(all, (vm) => vm.name, false), [all]);
   const [text, state, node, tag] = [query("q"), query("state"), query("node"), query("tag")];
-  const [keys, setKeys] = useState22(/* @__PURE__ */ new Set());
-  const index = useMemo8(() => indexOf(vms2), [vms2]);
-  const shown2 = useMemo8(() => {
+  const [keys, setKeys] = useState23(/* @__PURE__ */ new Set());
+  const index = useMemo9(() => indexOf(vms2), [vms2]);
+  const shown2 = useMemo9(() => {
     const words2 = text.toLowerCase().split(/\s+/);
     const hasWords = (found = "") => words2.every((word) => found.includes(word));
     return vms2.filter(
@@ -10040,15 +10524,15 @@ function Filtered({ all }) {
     );
   }, [vms2, text, state, node, tag]);
   const selected = keys.size > 0 ? shown2.filter((vm) => keys.has(vm.name)) : [];
-  return /* @__PURE__ */ jsxs92(Fragment75, { children: [
-    /* @__PURE__ */ jsxs92("div", { class: "row wrap vm-toolbar", children: [
-      /* @__PURE__ */ jsx101(SearchBox, { label: "Search VMs", value: text, onChange: (value) => typeQuery("q", value) }),
-      /* @__PURE__ */ jsx101(Filter2, { name: "state", counts: index.states }),
-      /* @__PURE__ */ jsx101(Filter2, { name: "node", counts: index.nodes }),
-      /* @__PURE__ */ jsx101(Filter2, { name: "tag", counts: index.tags }),
-      /* @__PURE__ */ jsx101("span", { class: "muted small-text", role: "status", children: shown2.length < vms2.length && `${grouped(shown2.length)} of ${plural(vms2.length, "VM")}` })
+  return /* @__PURE__ */ jsxs96(Fragment78, { children: [
+    /* @__PURE__ */ jsxs96("div", { class: "row wrap vm-toolbar", children: [
+      /* @__PURE__ */ jsx106(SearchBox, { label: "Search VMs", value: text, onChange: (value) => typeQuery("q", value) }),
+      /* @__PURE__ */ jsx106(Filter2, { name: "state", counts: index.states }),
+      /* @__PURE__ */ jsx106(Filter2, { name: "node", counts: index.nodes }),
+      /* @__PURE__ */ jsx106(Filter2, { name: "tag", counts: index.tags }),
+      /* @__PURE__ */ jsx106("span", { class: "muted small-text", role: "status", children: shown2.length < vms2.length && `${grouped(shown2.length)} of ${plural(vms2.length, "VM")}` })
     ] }),
-    /* @__PURE__ */ jsx101(Card, { flush: true, children: /* @__PURE__ */ jsx101(
+    /* @__PURE__ */ jsx106(Card, { flush: true, children: /* @__PURE__ */ jsx106(
       Table,
       {
         label: "Virtual machines",
@@ -10059,34 +10543,34 @@ function Filtered({ all }) {
         sortBy: "Name",
         presorted: true,
         selection: can("Vms.Start", "any") ? { keys, onChange: setKeys } : void 0,
-        empty: /* @__PURE__ */ jsx101(
+        empty: /* @__PURE__ */ jsx106(
           Empty,
           {
             icon: SearchX3,
             title: "No VM matches",
-            action: /* @__PURE__ */ jsx101(Button, { onClick: () => navigate("/vms", { replace: true }), children: "Clear the filters" }),
+            action: /* @__PURE__ */ jsx106(Button, { onClick: () => navigate("/vms", { replace: true }), children: "Clear the filters" }),
             children: "The search covers names, IDs, nodes and tags."
           }
         )
       }
     ) }),
-    selected.length > 0 && /* @__PURE__ */ jsxs92("div", { class: "row wrap vm-selection", role: "group", "aria-label": "Selected VMs", children: [
-      /* @__PURE__ */ jsx101(Button, { variant: "ghost", small: true, icon: X4, label: "Clear the selection", onClick: () => setKeys(/* @__PURE__ */ new Set()) }),
-      /* @__PURE__ */ jsxs92("strong", { children: [
+    selected.length > 0 && /* @__PURE__ */ jsxs96("div", { class: "row wrap vm-selection", role: "group", "aria-label": "Selected VMs", children: [
+      /* @__PURE__ */ jsx106(Button, { variant: "ghost", small: true, icon: X5, label: "Clear the selection", onClick: () => setKeys(/* @__PURE__ */ new Set()) }),
+      /* @__PURE__ */ jsxs96("strong", { children: [
         grouped(selected.length),
         " selected"
       ] }),
-      /* @__PURE__ */ jsx101(ActionBar, { actions: bulkActions(selected), buttons: 3 })
+      /* @__PURE__ */ jsx106(ActionBar, { actions: bulkActions(selected), buttons: 3 })
     ] })
   ] });
 }
 function VmList() {
   const resource = useVms(USAGE_MS);
   const vms2 = resource.data?.vms ?? [];
-  const create = can("Vms.Create", "any") && /* @__PURE__ */ jsx101(Button, { variant: "primary", icon: Plus15, href: CREATE_PAGE, children: "Create VM" });
+  const create = can("Vms.Create", "any") && /* @__PURE__ */ jsx106(Button, { variant: "primary", icon: Plus16, href: CREATE_PAGE, children: "Create VM" });
   const running = vms2.filter((vm) => vm.phase === "started").length;
-  return /* @__PURE__ */ jsxs92(Fragment75, { children: [
-    /* @__PURE__ */ jsx101(
+  return /* @__PURE__ */ jsxs96(Fragment78, { children: [
+    /* @__PURE__ */ jsx106(
       PageHeader,
       {
         title: "Virtual machines",
@@ -10094,7 +10578,7 @@ function VmList() {
         children: vms2.length > 0 && create
       }
     ),
-    /* @__PURE__ */ jsx101(Loaded, { from: resource, children: ({ vms: vms3 }) => vms3.length > 0 ? /* @__PURE__ */ jsx101(Filtered, { all: vms3 }) : /* @__PURE__ */ jsx101(Card, { flush: true, children: /* @__PURE__ */ jsx101(Empty, { icon: Monitor4, title: "No VMs yet", action: create, children: create ? "Begin with a cloud image, an installer ISO, or a VM from another hypervisor." : "The VMs that you may see appear here." }) }) })
+    /* @__PURE__ */ jsx106(Loaded, { from: resource, children: ({ vms: vms3 }) => vms3.length > 0 ? /* @__PURE__ */ jsx106(Filtered, { all: vms3 }) : /* @__PURE__ */ jsx106(Card, { flush: true, children: /* @__PURE__ */ jsx106(Empty, { icon: Monitor4, title: "No VMs yet", action: create, children: create ? "Begin with a cloud image, an installer ISO, or a VM from another hypervisor." : "The VMs that you may see appear here." }) }) })
   ] });
 }
 
@@ -10103,8 +10587,8 @@ import { Compass as Compass2, ListChecks as ListChecks3 } from "./lib-lucide-a0a
 
 // src/screens/vms/display.tsx
 import { ClipboardPaste as ClipboardPaste2, Keyboard, Maximize } from "./lib-lucide-a0a83696.js";
-import { useEffect as useEffect19, useRef as useRef11, useState as useState23 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment76, jsx as jsx102, jsxs as jsxs93 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect20, useRef as useRef11, useState as useState24 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment79, jsx as jsx107, jsxs as jsxs97 } from "./lib-preact-3d10af82.js";
 var LABELS2 = { connecting: "Connecting\u2026", connected: "Connected", reconnecting: "Reconnecting\u2026" };
 var LAYOUTS2 = [{ value: "", label: "As in the VM's options" }, ...KEYBOARDS];
 var pasteText = (vm) => action({
@@ -10116,22 +10600,22 @@ var pasteText = (vm) => action({
   vm,
   description: "The text is typed on the VM's keyboard, with up to 4096 keys.",
   initial: { text: "", keyboard: "" },
-  form: (form) => /* @__PURE__ */ jsxs93(Fragment76, { children: [
-    /* @__PURE__ */ jsx102(TextField, { label: "Text", rows: 5, mono: true, required: true, ...form.bind("text") }),
-    /* @__PURE__ */ jsx102(SelectField, { label: "Keyboard layout of the guest", options: LAYOUTS2, ...form.bind("keyboard") })
+  form: (form) => /* @__PURE__ */ jsxs97(Fragment79, { children: [
+    /* @__PURE__ */ jsx107(TextField, { label: "Text", rows: 5, mono: true, required: true, ...form.bind("text") }),
+    /* @__PURE__ */ jsx107(SelectField, { label: "Keyboard layout of the guest", options: LAYOUTS2, ...form.bind("keyboard") })
   ] }),
   // The text may be a password.
   command: ({ keyboard }) => clusterctl("vm", "send-keys", vm.name, option("--keyboard", keyboard), "--text-file", "-"),
-  run: (values, signal11) => api.post(url`/vms/${vm.name}/send-keys`, values, { signal: signal11 })
+  run: (values, signal12) => api.post(url`/vms/${vm.name}/send-keys`, values, { signal: signal12 })
 });
 function Display({ vm }) {
   const frame = useRef11(null);
   const host = useRef11(null);
-  const [viewer, setViewer] = useState23();
-  const [{ link, problem }, setState] = useState23({ link: "connecting" });
-  const [scaled, setScaled] = useState23(true);
+  const [viewer, setViewer] = useState24();
+  const [{ link, problem }, setState] = useState24({ link: "connecting" });
+  const [scaled, setScaled] = useState24(true);
   const runs = ["started", "migrating", "stopping"].includes(vm.phase);
-  useEffect19(() => {
+  useEffect20(() => {
     if (!runs) return;
     let made;
     let wanted = true;
@@ -10149,72 +10633,72 @@ function Display({ vm }) {
       setState({ link: "connecting" });
     };
   }, [runs, vm.name]);
-  useEffect19(() => runs ? viewer?.follow(vm.node) : void 0, [viewer, vm]);
-  useEffect19(() => viewer?.scale(scaled), [viewer, scaled]);
+  useEffect20(() => runs ? viewer?.follow(vm.node) : void 0, [viewer, vm]);
+  useEffect20(() => viewer?.scale(scaled), [viewer, scaled]);
   const connected2 = runs && link === "connected";
   const toggleFullScreen = async () => {
     await (document.fullscreenElement ? document.exitFullscreen() : frame.current?.requestFullscreen());
     viewer?.focus();
   };
-  return /* @__PURE__ */ jsxs93("div", { ref: frame, class: "stack tight vm-console vm-display", children: [
-    /* @__PURE__ */ jsxs93("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsx102("span", { class: "grow nowrap vm-line", role: "status", children: /* @__PURE__ */ jsx102(
+  return /* @__PURE__ */ jsxs97("div", { ref: frame, class: "stack tight vm-console vm-display", children: [
+    /* @__PURE__ */ jsxs97("div", { class: "row wrap", children: [
+      /* @__PURE__ */ jsx107("span", { class: "grow nowrap vm-line", role: "status", children: /* @__PURE__ */ jsx107(
         Status,
         {
           state: connected2 ? "ok" : runs ? "starting" : "stopped",
           label: runs ? LABELS2[link] : "Not running"
         }
       ) }),
-      /* @__PURE__ */ jsx102(CheckField, { label: "Scale to fit", value: scaled, onChange: setScaled }),
-      connected2 && /* @__PURE__ */ jsx102(ActionButton, { action: pasteText(vm) }),
-      /* @__PURE__ */ jsx102(Button, { icon: Keyboard, disabled: !connected2, onClick: () => viewer?.pressCtrlAltDel(), children: "Ctrl-Alt-Del" }),
-      document.fullscreenEnabled && /* @__PURE__ */ jsx102(Button, { icon: Maximize, onClick: () => void toggleFullScreen(), children: "Full screen" })
+      /* @__PURE__ */ jsx107(CheckField, { label: "Scale to fit", value: scaled, onChange: setScaled }),
+      connected2 && /* @__PURE__ */ jsx107(ActionButton, { action: pasteText(vm) }),
+      /* @__PURE__ */ jsx107(Button, { icon: Keyboard, disabled: !connected2, onClick: () => viewer?.pressCtrlAltDel(), children: "Ctrl-Alt-Del" }),
+      document.fullscreenEnabled && /* @__PURE__ */ jsx107(Button, { icon: Maximize, onClick: () => void toggleFullScreen(), children: "Full screen" })
     ] }),
-    problem && /* @__PURE__ */ jsx102(Notice, { tone: "warn", children: problem }),
-    /* @__PURE__ */ jsxs93("div", { class: "vm-screen", children: [
-      /* @__PURE__ */ jsx102("div", { ref: host, role: "group", "aria-label": `Display of ${vm.name}` }),
-      !runs && /* @__PURE__ */ jsx102("p", { children: "The display connects when the VM runs." })
+    problem && /* @__PURE__ */ jsx107(Notice, { tone: "warn", children: problem }),
+    /* @__PURE__ */ jsxs97("div", { class: "vm-screen", children: [
+      /* @__PURE__ */ jsx107("div", { ref: host, role: "group", "aria-label": `Display of ${vm.name}` }),
+      !runs && /* @__PURE__ */ jsx107("p", { children: "The display connects when the VM runs." })
     ] }),
-    /* @__PURE__ */ jsxs93("p", { class: "hint wide-only", children: [
-      /* @__PURE__ */ jsx102("kbd", { children: "Ctrl-]" }),
+    /* @__PURE__ */ jsxs97("p", { class: "hint wide-only", children: [
+      /* @__PURE__ */ jsx107("kbd", { children: "Ctrl-]" }),
       " leaves the display. For your own VNC viewer: ",
-      /* @__PURE__ */ jsx102("code", { children: clusterctl("vm", "vnc", vm.name) })
+      /* @__PURE__ */ jsx107("code", { children: clusterctl("vm", "vnc", vm.name) })
     ] })
   ] });
 }
 var showsDisplay = (vm) => vm.display && !vm.template && can("Displays.ConnectDisplay", vm);
 function DisplayTab({ vm }) {
-  if (showsDisplay(vm)) return /* @__PURE__ */ jsx102(Display, { vm });
-  if (vm.display && !vm.template) return /* @__PURE__ */ jsx102(Empty, { title: "Your role does not allow this display" });
-  return /* @__PURE__ */ jsx102(Empty, { title: "This VM has no display", children: "A display needs the Q35 machine. See the Hardware tab." });
+  if (showsDisplay(vm)) return /* @__PURE__ */ jsx107(Display, { vm });
+  if (vm.display && !vm.template) return /* @__PURE__ */ jsx107(Empty, { title: "Your role does not allow this display" });
+  return /* @__PURE__ */ jsx107(Empty, { title: "This VM has no display", children: "A display needs the Q35 machine. See the Hardware tab." });
 }
 
 // src/screens/vms/document.tsx
-import { jsx as jsx103 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx108 } from "./lib-preact-3d10af82.js";
 function DocumentTab({ vm }) {
   const resource = useDocument2(vm.name);
   const path = documentPath(vm.name);
-  return /* @__PURE__ */ jsx103(
+  return /* @__PURE__ */ jsx108(
     Card,
     {
       title: path,
       description: resource.data && `Revision ${resource.data.revision}. Every setting of the VM is in this file.`,
-      actions: /* @__PURE__ */ jsx103(ActionBar, { actions: [editDocument(path, { needs: "Config.Commit", vm, pending: true })] }),
-      children: /* @__PURE__ */ jsx103(Loaded, { from: resource, children: ({ text }) => /* @__PURE__ */ jsx103("div", { class: "vm-document", children: /* @__PURE__ */ jsx103(CodeBlock, { text, copyLabel: "Copy document" }) }) })
+      actions: /* @__PURE__ */ jsx108(ActionBar, { actions: [editDocument(path, { needs: "Config.Commit", vm, pending: true })] }),
+      children: /* @__PURE__ */ jsx108(Loaded, { from: resource, children: ({ text }) => /* @__PURE__ */ jsx108("div", { class: "vm-document", children: /* @__PURE__ */ jsx108(CodeBlock, { text, copyLabel: "Copy document" }) }) })
     }
   );
 }
 
 // src/screens/vms/hardware/devices.tsx
-import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus16, Unplug } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment77, jsx as jsx104, jsxs as jsxs94 } from "./lib-preact-3d10af82.js";
+import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus17, Unplug } from "./lib-lucide-a0a83696.js";
+import { Fragment as Fragment80, jsx as jsx109, jsxs as jsxs98 } from "./lib-preact-3d10af82.js";
 function editNic(subject, at, all) {
   const networks = all.map(({ name }) => name);
   const onOverlay = ({ network }) => all.some((it) => it.name === network && isOverlay(it));
   const nic = subject.spec.nics?.[at];
-  const key = `nics[${at}]`;
+  const key2 = `nics[${at}]`;
   return edit2(subject, {
-    ...nic ? { label: "Edit", title: `NIC ${at} of ${subject.vm.name}` } : { label: "Add NIC", title: `Add a NIC to ${subject.vm.name}`, submit: "Add", icon: Plus16 },
+    ...nic ? { label: "Edit", title: `NIC ${at} of ${subject.vm.name}` } : { label: "Add NIC", title: `Add a NIC to ${subject.vm.name}`, submit: "Add", icon: Plus17 },
     when: networks.length > 0,
     initial: {
       network: nic?.network ?? networks[0] ?? "",
@@ -10227,8 +10711,8 @@ function editNic(subject, at, all) {
       trunks: nic?.trunks?.join(", ") ?? "",
       bandwidth: sizeText2(nic?.bandwidth)
     },
-    form: (form) => /* @__PURE__ */ jsxs94(Fragment77, { children: [
-      /* @__PURE__ */ jsx104(
+    form: (form) => /* @__PURE__ */ jsxs98(Fragment80, { children: [
+      /* @__PURE__ */ jsx109(
         SelectField,
         {
           label: "Network",
@@ -10237,44 +10721,44 @@ function editNic(subject, at, all) {
           onChange: (network) => form.set({ network, ip: "", ip6: "" })
         }
       ),
-      isPc(subject.spec) && /* @__PURE__ */ jsx104(SelectField, { label: "Model", options: MODELS, ...form.bind("model") }),
-      /* @__PURE__ */ jsxs94(Columns, { children: [
-        /* @__PURE__ */ jsx104(TextField, { label: "MAC address", placeholder: "Automatic", ...form.bind("mac") }),
-        /* @__PURE__ */ jsx104(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
+      isPc(subject.spec) && /* @__PURE__ */ jsx109(SelectField, { label: "Model", options: MODELS, ...form.bind("model") }),
+      /* @__PURE__ */ jsxs98(Columns, { children: [
+        /* @__PURE__ */ jsx109(TextField, { label: "MAC address", placeholder: "Automatic", ...form.bind("mac") }),
+        /* @__PURE__ */ jsx109(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
       ] }),
-      onOverlay(form.values) && /* @__PURE__ */ jsxs94(Columns, { children: [
-        /* @__PURE__ */ jsx104(TextField, { label: "IPv4 address", placeholder: "Automatic", ...form.bind("ip") }),
-        /* @__PURE__ */ jsx104(TextField, { label: "IPv6 address", placeholder: "Automatic", ...form.bind("ip6") })
+      onOverlay(form.values) && /* @__PURE__ */ jsxs98(Columns, { children: [
+        /* @__PURE__ */ jsx109(TextField, { label: "IPv4 address", placeholder: "Automatic", ...form.bind("ip") }),
+        /* @__PURE__ */ jsx109(TextField, { label: "IPv6 address", placeholder: "Automatic", ...form.bind("ip6") })
       ] }),
-      can("operator") && onOverlay(form.values) && /* @__PURE__ */ jsx104(CheckField, { label: "Drop spoofed packets", hint: "Turn this off for a router.", ...form.bind("guard") }),
-      can("operator") && !onOverlay(form.values) && /* @__PURE__ */ jsxs94(Columns, { children: [
-        /* @__PURE__ */ jsx104(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "The network's", ...form.bind("vlan") }),
-        /* @__PURE__ */ jsx104(TextField, { label: "Tagged VLANs", hint: "Such as 10, 20-29.", ...form.bind("trunks") })
+      can("operator") && onOverlay(form.values) && /* @__PURE__ */ jsx109(CheckField, { label: "Drop spoofed packets", hint: "Turn this off for a router.", ...form.bind("guard") }),
+      can("operator") && !onOverlay(form.values) && /* @__PURE__ */ jsxs98(Columns, { children: [
+        /* @__PURE__ */ jsx109(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "The network's", ...form.bind("vlan") }),
+        /* @__PURE__ */ jsx109(TextField, { label: "Tagged VLANs", hint: "Such as 10, 20-29.", ...form.bind("trunks") })
       ] })
     ] }),
     edits: (values) => ({
-      [`${key}.network`]: values.network,
-      [`${key}.mac`]: values.mac.trim(),
-      [`${key}.model`]: values.model,
-      [`${key}.ip`]: values.ip.trim(),
-      [`${key}.ip6`]: values.ip6.trim(),
-      [`${key}.guard`]: onOverlay(values) && !values.guard ? false : void 0,
-      [`${key}.vlan`]: onOverlay(values) ? void 0 : values.vlan,
-      [`${key}.trunks`]: listOf2(onOverlay(values) ? "" : values.trunks).map(
+      [`${key2}.network`]: values.network,
+      [`${key2}.mac`]: values.mac.trim(),
+      [`${key2}.model`]: values.model,
+      [`${key2}.ip`]: values.ip.trim(),
+      [`${key2}.ip6`]: values.ip6.trim(),
+      [`${key2}.guard`]: onOverlay(values) && !values.guard ? false : void 0,
+      [`${key2}.vlan`]: onOverlay(values) ? void 0 : values.vlan,
+      [`${key2}.trunks`]: listOf2(onOverlay(values) ? "" : values.trunks).map(
         (id) => /^\d+$/.test(id) ? Number(id) : id
       ),
-      [`${key}.bandwidth`]: values.bandwidth
+      [`${key2}.bandwidth`]: values.bandwidth
     })
   });
 }
-var unplug = (subject, key, what, confirm) => edit2(subject, {
+var unplug = (subject, key2, what, confirm) => edit2(subject, {
   label: "Remove",
   title: `Remove ${what} of ${subject.vm.name}`,
   submit: "Remove",
   icon: Unplug,
   confirm,
   initial: {},
-  edits: () => ({ [key]: void 0 })
+  edits: () => ({ [key2]: void 0 })
 });
 var settingsOf3 = (nic) => [
   nic.ip,
@@ -10289,7 +10773,7 @@ function Nics({ subject }) {
   const networks = useNetworks().data?.networks ?? [];
   const rows = (subject.spec.nics ?? []).map((nic, at) => ({ ...nic, at }));
   const columns5 = [
-    { title: "Network", cell: (nic) => /* @__PURE__ */ jsx104("span", { class: "name", children: nic.network }) },
+    { title: "Network", cell: (nic) => /* @__PURE__ */ jsx109("span", { class: "name", children: nic.network }) },
     {
       title: "MAC address",
       width: "20%",
@@ -10301,7 +10785,7 @@ function Nics({ subject }) {
       hideTitle: true,
       right: true,
       width: "56px",
-      cell: ({ at, network }) => /* @__PURE__ */ jsx104(
+      cell: ({ at, network }) => /* @__PURE__ */ jsx109(
         ActionMenu,
         {
           label: `Actions for NIC ${at}`,
@@ -10313,14 +10797,14 @@ function Nics({ subject }) {
       )
     }
   ];
-  return /* @__PURE__ */ jsx104(Card, { title: "Network interfaces", actions: /* @__PURE__ */ jsx104(ActionBar, { actions: [editNic(subject, rows.length, networks)] }), flush: true, children: /* @__PURE__ */ jsx104(
+  return /* @__PURE__ */ jsx109(Card, { title: "Network interfaces", actions: /* @__PURE__ */ jsx109(ActionBar, { actions: [editNic(subject, rows.length, networks)] }), flush: true, children: /* @__PURE__ */ jsx109(
     Table,
     {
       label: "Network interfaces",
       rows,
       columns: columns5,
       rowKey: (nic) => String(nic.at),
-      empty: /* @__PURE__ */ jsxs94("p", { class: "vm-none", children: [
+      empty: /* @__PURE__ */ jsxs98("p", { class: "vm-none", children: [
         "The VM has no NIC",
         networks.length === 0 && ", and the cluster has no network",
         "."
@@ -10332,7 +10816,7 @@ var NO_DISC = "none";
 function DiscField(field) {
   const options3 = imageOptions(useImages(), "iso");
   const unlisted = field.value !== NO_DISC && !options3.some(({ value }) => value === field.value);
-  return /* @__PURE__ */ jsx104(
+  return /* @__PURE__ */ jsx109(
     SelectField,
     {
       label: "Disc",
@@ -10345,9 +10829,9 @@ function DiscField(field) {
 function editDrive(subject, at) {
   const disc = subject.spec.cdroms?.[at];
   return edit2(subject, {
-    ...disc ? { label: "Change disc", title: `Change the disc of ${subject.vm.name}`, icon: Disc33 } : { label: "Add drive", title: `Add a CD-ROM drive to ${subject.vm.name}`, submit: "Add", icon: Plus16 },
+    ...disc ? { label: "Change disc", title: `Change the disc of ${subject.vm.name}`, icon: Disc33 } : { label: "Add drive", title: `Add a CD-ROM drive to ${subject.vm.name}`, submit: "Add", icon: Plus17 },
     initial: { disc: disc ?? NO_DISC },
-    form: (form) => /* @__PURE__ */ jsx104(DiscField, { ...form.bind("disc") }),
+    form: (form) => /* @__PURE__ */ jsx109(DiscField, { ...form.bind("disc") }),
     edits: (values) => ({ [`cdroms[${at}]`]: values.disc })
   });
 }
@@ -10363,12 +10847,12 @@ var eject = (subject, at) => edit2(subject, {
 });
 function Drives({ subject }) {
   const discs = subject.spec.cdroms ?? [];
-  return /* @__PURE__ */ jsxs94(Card, { title: "CD-ROM drives", actions: /* @__PURE__ */ jsx104(ActionBar, { actions: [editDrive(subject, discs.length)] }), flush: true, children: [
-    discs.length === 0 && /* @__PURE__ */ jsx104("p", { class: "vm-none", children: "The VM has no CD-ROM drive." }),
-    discs.map((disc, at) => /* @__PURE__ */ jsxs94("div", { class: "row vm-drive", children: [
-      /* @__PURE__ */ jsx104(Disc33, { class: "muted" }),
-      /* @__PURE__ */ jsx104("span", { class: disc === NO_DISC ? "grow muted" : "grow name", children: disc === NO_DISC ? "No disc" : disc }),
-      /* @__PURE__ */ jsx104(
+  return /* @__PURE__ */ jsxs98(Card, { title: "CD-ROM drives", actions: /* @__PURE__ */ jsx109(ActionBar, { actions: [editDrive(subject, discs.length)] }), flush: true, children: [
+    discs.length === 0 && /* @__PURE__ */ jsx109("p", { class: "vm-none", children: "The VM has no CD-ROM drive." }),
+    discs.map((disc, at) => /* @__PURE__ */ jsxs98("div", { class: "row vm-drive", children: [
+      /* @__PURE__ */ jsx109(Disc33, { class: "muted" }),
+      /* @__PURE__ */ jsx109("span", { class: disc === NO_DISC ? "grow muted" : "grow name", children: disc === NO_DISC ? "No disc" : disc }),
+      /* @__PURE__ */ jsx109(
         ActionMenu,
         {
           label: `Actions for drive ${at}`,
@@ -10384,12 +10868,12 @@ function Drives({ subject }) {
 }
 
 // src/screens/vms/hardware/disks.tsx
-import { ArrowRightLeft as ArrowRightLeft5, Maximize2, Plus as Plus17, Unplug as Unplug2 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment78, jsx as jsx105, jsxs as jsxs95 } from "./lib-preact-3d10af82.js";
+import { ArrowRightLeft as ArrowRightLeft5, Maximize2, Plus as Plus18, Unplug as Unplug2 } from "./lib-lucide-a0a83696.js";
+import { Fragment as Fragment81, jsx as jsx110, jsxs as jsxs99 } from "./lib-preact-3d10af82.js";
 var poolOf = (disk) => disk?.image.split("/")[0];
 function PoolField2({ form, except }) {
   const pools = (usePools().data?.pools ?? []).filter(({ name }) => name !== except);
-  return /* @__PURE__ */ jsx105(
+  return /* @__PURE__ */ jsx110(
     SelectField,
     {
       label: "Pool",
@@ -10413,16 +10897,16 @@ var NEW_DISK = {
 function AddFields({ form, hasBuses }) {
   const isNew = form.values.source === NEW_DISK.source;
   const images = imageOptions(useImages(!isNew), "disk");
-  return /* @__PURE__ */ jsxs95(Fragment78, { children: [
-    /* @__PURE__ */ jsx105(Segmented, { label: "Source", options: [NEW_DISK.source, "Existing image"], ...form.bind("source") }),
-    isNew ? /* @__PURE__ */ jsxs95(Fragment78, { children: [
-      /* @__PURE__ */ jsx105(PoolField2, { form }),
-      /* @__PURE__ */ jsxs95(Columns, { children: [
-        /* @__PURE__ */ jsx105(SizeField, { label: "Size", required: true, ...form.bind("size") }),
-        /* @__PURE__ */ jsx105(TextField, { label: "Name", required: true, pattern: "[\\w.\\-]+", ...form.bind("name") })
+  return /* @__PURE__ */ jsxs99(Fragment81, { children: [
+    /* @__PURE__ */ jsx110(Segmented, { label: "Source", options: [NEW_DISK.source, "Existing image"], ...form.bind("source") }),
+    isNew ? /* @__PURE__ */ jsxs99(Fragment81, { children: [
+      /* @__PURE__ */ jsx110(PoolField2, { form }),
+      /* @__PURE__ */ jsxs99(Columns, { children: [
+        /* @__PURE__ */ jsx110(SizeField, { label: "Size", required: true, ...form.bind("size") }),
+        /* @__PURE__ */ jsx110(TextField, { label: "Name", required: true, pattern: "[\\w.\\-]+", ...form.bind("name") })
       ] })
-    ] }) : /* @__PURE__ */ jsxs95(Fragment78, { children: [
-      /* @__PURE__ */ jsx105(
+    ] }) : /* @__PURE__ */ jsxs99(Fragment81, { children: [
+      /* @__PURE__ */ jsx110(
         SelectField,
         {
           label: "Image",
@@ -10431,10 +10915,10 @@ function AddFields({ form, hasBuses }) {
           ...form.bind("image")
         }
       ),
-      /* @__PURE__ */ jsx105(CheckField, { label: "Read-only", hint: "Several VMs can share a read-only image.", ...form.bind("readonly") })
+      /* @__PURE__ */ jsx110(CheckField, { label: "Read-only", hint: "Several VMs can share a read-only image.", ...form.bind("readonly") })
     ] }),
-    /* @__PURE__ */ jsx105(SelectField, { label: "Format", options: ["raw", "qcow2"], ...form.bind("format") }),
-    hasBuses && /* @__PURE__ */ jsx105(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
+    /* @__PURE__ */ jsx110(SelectField, { label: "Format", options: ["raw", "qcow2"], ...form.bind("format") }),
+    hasBuses && /* @__PURE__ */ jsx110(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
   ] });
 }
 function add(subject, pool, taken) {
@@ -10447,9 +10931,9 @@ function add(subject, pool, taken) {
     label: "Add disk",
     title: `Add a disk to ${vm.name}`,
     submit: "Add",
-    icon: Plus17,
+    icon: Plus18,
     initial: { ...NEW_DISK, pool, name: name() },
-    form: (form) => /* @__PURE__ */ jsx105(AddFields, { form, hasBuses: isPc(spec) }),
+    form: (form) => /* @__PURE__ */ jsx110(AddFields, { form, hasBuses: isPc(spec) }),
     valid: (it) => it.source === NEW_DISK.source ? !!it.pool && !!it.name && parseSize(it.size) > 0 : !!it.image,
     edits: (values) => {
       const isNew = values.source === NEW_DISK.source;
@@ -10474,12 +10958,12 @@ var change2 = (subject, disk) => edit2(subject, {
     iops: disk.iops ?? NaN,
     bandwidth: sizeText2(disk.bandwidth)
   },
-  form: (form) => /* @__PURE__ */ jsxs95(Fragment78, { children: [
-    /* @__PURE__ */ jsxs95(Columns, { children: [
-      /* @__PURE__ */ jsx105(NumberField, { label: "Requests per second", min: 10, placeholder: "No limit", ...form.bind("iops") }),
-      /* @__PURE__ */ jsx105(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
+  form: (form) => /* @__PURE__ */ jsxs99(Fragment81, { children: [
+    /* @__PURE__ */ jsxs99(Columns, { children: [
+      /* @__PURE__ */ jsx110(NumberField, { label: "Requests per second", min: 10, placeholder: "No limit", ...form.bind("iops") }),
+      /* @__PURE__ */ jsx110(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
     ] }),
-    /* @__PURE__ */ jsx105(
+    /* @__PURE__ */ jsx110(
       SelectField,
       {
         label: "Write cache",
@@ -10488,8 +10972,8 @@ var change2 = (subject, disk) => edit2(subject, {
         ...form.bind("cache")
       }
     ),
-    /* @__PURE__ */ jsx105(CheckField, { label: "Include in backups", ...form.bind("backup") }),
-    isPc(subject.spec) && /* @__PURE__ */ jsx105(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
+    /* @__PURE__ */ jsx110(CheckField, { label: "Include in backups", ...form.bind("backup") }),
+    isPc(subject.spec) && /* @__PURE__ */ jsx110(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
   ] }),
   edits: (values) => ({
     [`disks[${disk.at}].bus`]: values.bus,
@@ -10511,7 +10995,7 @@ var grow = ({ vm }, disk) => action({
   form: (form) => {
     const after = disk.sizeBytes + parseSize(form.values.more);
     const hint = after ? `From ${bytes(disk.sizeBytes)} to ${bytes(after)}.` : void 0;
-    return /* @__PURE__ */ jsx105(SizeField, { label: "Size to add", required: true, hint, ...form.bind("more") });
+    return /* @__PURE__ */ jsx110(SizeField, { label: "Size to add", required: true, hint, ...form.bind("more") });
   },
   command: ({ more }) => clusterctl("vm", "disk", "resize", vm.name, disk.image, `+${more}`),
   run: ({ more }) => post(vm.name, "resize-disk", { disk: disk.image, size_bytes: parseSize(more), relative: true })
@@ -10525,9 +11009,9 @@ var move = ({ vm }, disk) => action({
   vm,
   description: "The VM can keep running while its disk is copied.",
   initial: { pool: "", delete_source: false },
-  form: (form) => /* @__PURE__ */ jsxs95(Fragment78, { children: [
-    /* @__PURE__ */ jsx105(PoolField2, { form, except: poolOf(disk) }),
-    /* @__PURE__ */ jsx105(CheckField, { label: "Delete the old image afterwards", ...form.bind("delete_source") })
+  form: (form) => /* @__PURE__ */ jsxs99(Fragment81, { children: [
+    /* @__PURE__ */ jsx110(PoolField2, { form, except: poolOf(disk) }),
+    /* @__PURE__ */ jsx110(CheckField, { label: "Delete the old image afterwards", ...form.bind("delete_source") })
   ] }),
   command: ({ pool, delete_source }) => clusterctl("vm", "disk", "move", vm.name, disk.image, pool || "POOL", delete_source && "--delete-source"),
   run: (values) => post(vm.name, "move-disk", { disk: disk.image, ...values }),
@@ -10559,7 +11043,7 @@ function Disks2({ subject }) {
     return { ...disk, at, sizeBytes: image?.size_bytes ?? parseSize(disk.size) };
   });
   const columns5 = [
-    { title: "Image", wrap: true, cell: (disk) => /* @__PURE__ */ jsx105("span", { class: "name", children: disk.image }) },
+    { title: "Image", wrap: true, cell: (disk) => /* @__PURE__ */ jsx110("span", { class: "name", children: disk.image }) },
     { title: "Size", width: "20%", cell: (disk) => disk.sizeBytes ? bytes(disk.sizeBytes) : "\u2013" },
     { title: "Settings", width: "35%", wideOnly: true, cell: (disk) => settingsOf4(disk).join(", ") },
     {
@@ -10567,7 +11051,7 @@ function Disks2({ subject }) {
       hideTitle: true,
       right: true,
       width: "56px",
-      cell: (disk) => /* @__PURE__ */ jsx105(
+      cell: (disk) => /* @__PURE__ */ jsx110(
         ActionMenu,
         {
           label: `Actions for ${disk.image}`,
@@ -10578,22 +11062,22 @@ function Disks2({ subject }) {
   ];
   const taken = [...disks.map((disk) => disk.image), ...images.map(imageId)];
   const adding = add(subject, poolOf(disks[0]) ?? pools?.[0]?.name ?? "", taken);
-  return /* @__PURE__ */ jsx105(Card, { title: "Disks", actions: /* @__PURE__ */ jsx105(ActionBar, { actions: [adding] }), flush: true, children: /* @__PURE__ */ jsx105(
+  return /* @__PURE__ */ jsx110(Card, { title: "Disks", actions: /* @__PURE__ */ jsx110(ActionBar, { actions: [adding] }), flush: true, children: /* @__PURE__ */ jsx110(
     Table,
     {
       label: "Disks",
       rows,
       columns: columns5,
       rowKey: (disk) => disk.image,
-      empty: /* @__PURE__ */ jsx105("p", { class: "vm-none", children: "The VM has no disk." })
+      empty: /* @__PURE__ */ jsx110("p", { class: "vm-none", children: "The VM has no disk." })
     }
   ) });
 }
 
 // src/screens/vms/hardware/tab.tsx
-import { jsx as jsx106, jsxs as jsxs96 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx111, jsxs as jsxs100 } from "./lib-preact-3d10af82.js";
 function Settings3(props) {
-  return /* @__PURE__ */ jsx106(Card, { title: props.title, actions: /* @__PURE__ */ jsx106(ActionBar, { actions: [props.edit] }), children: /* @__PURE__ */ jsx106(Facts, { items: props.items }) });
+  return /* @__PURE__ */ jsx111(Card, { title: props.title, actions: /* @__PURE__ */ jsx111(ActionBar, { actions: [props.edit] }), children: /* @__PURE__ */ jsx111(Facts, { items: props.items }) });
 }
 function cloudInitFacts({ spec: { cloud_init: init } }) {
   if (!init) return [["State", "Not set up"]];
@@ -10613,9 +11097,9 @@ function Cards({ subject }) {
   const { vm, spec } = subject;
   const { boot = {}, ha = {}, startup = {}, cpu = "baseline" } = spec;
   const limit = (most) => most ? `, up to ${most} with hot-plug` : "";
-  return /* @__PURE__ */ jsxs96("div", { class: "split", children: [
-    /* @__PURE__ */ jsxs96("div", { class: "stack", children: [
-      /* @__PURE__ */ jsx106(
+  return /* @__PURE__ */ jsxs100("div", { class: "split", children: [
+    /* @__PURE__ */ jsxs100("div", { class: "stack", children: [
+      /* @__PURE__ */ jsx111(
         Settings3,
         {
           title: "Processors and memory",
@@ -10628,29 +11112,29 @@ function Cards({ subject }) {
           ]
         }
       ),
-      /* @__PURE__ */ jsx106(Settings3, { title: "Machine", edit: editMachine(subject), items: machineFacts(spec) }),
-      /* @__PURE__ */ jsx106(Disks2, { subject }),
-      /* @__PURE__ */ jsx106(Nics, { subject }),
-      /* @__PURE__ */ jsx106(Drives, { subject })
+      /* @__PURE__ */ jsx111(Settings3, { title: "Machine", edit: editMachine(subject), items: machineFacts(spec) }),
+      /* @__PURE__ */ jsx111(Disks2, { subject }),
+      /* @__PURE__ */ jsx111(Nics, { subject }),
+      /* @__PURE__ */ jsx111(Drives, { subject })
     ] }),
-    /* @__PURE__ */ jsxs96("div", { class: "stack", children: [
-      /* @__PURE__ */ jsx106(
+    /* @__PURE__ */ jsxs100("div", { class: "stack", children: [
+      /* @__PURE__ */ jsx111(
         Settings3,
         {
           title: "Options",
           edit: editOptions(subject),
           items: [
             ["Boots with", boot.kernel ?? boot.firmware ?? (boot.uefi ? "UEFI" : "BIOS")],
-            ["Command line", boot.cmdline && /* @__PURE__ */ jsx106("code", { children: boot.cmdline })],
+            ["Command line", boot.cmdline && /* @__PURE__ */ jsx111("code", { children: boot.cmdline })],
             ["At node boot", ON_BOOT.find(({ value }) => value === String(startup.on_boot ?? ""))?.label],
             ["Start order", startup.order],
             ["Keyboard layout", spec.keyboard && LAYOUTS.find(({ value }) => value === spec.keyboard)?.label],
             ["Protected", spec.protected ? "Yes" : "No"],
-            ["Tags", vm.tags.length > 0 ? /* @__PURE__ */ jsx106(Tags, { tags: vm.tags }) : "None"]
+            ["Tags", vm.tags.length > 0 ? /* @__PURE__ */ jsx111(Tags, { tags: vm.tags }) : "None"]
           ]
         }
       ),
-      /* @__PURE__ */ jsx106(
+      /* @__PURE__ */ jsx111(
         Settings3,
         {
           title: "High availability",
@@ -10664,51 +11148,51 @@ function Cards({ subject }) {
           ]
         }
       ),
-      /* @__PURE__ */ jsx106(Settings3, { title: "cloud-init", edit: editCloudInit(subject), items: cloudInitFacts(subject) })
+      /* @__PURE__ */ jsx111(Settings3, { title: "cloud-init", edit: editCloudInit(subject), items: cloudInitFacts(subject) })
     ] })
   ] });
 }
 function Hardware({ vm }) {
-  return /* @__PURE__ */ jsx106(Loaded, { from: useDocument2(vm.name), children: ({ value, revision }) => value && vm.phase !== "unreadable" ? /* @__PURE__ */ jsx106(Cards, { subject: { vm, spec: value, revision } }) : /* @__PURE__ */ jsx106(Notice, { tone: "danger", children: "The VM's document cannot be read. Repair it on the Document tab." }) });
+  return /* @__PURE__ */ jsx111(Loaded, { from: useDocument2(vm.name), children: ({ value, revision }) => value && vm.phase !== "unreadable" ? /* @__PURE__ */ jsx111(Cards, { subject: { vm, spec: value, revision } }) : /* @__PURE__ */ jsx111(Notice, { tone: "danger", children: "The VM's document cannot be read. Repair it on the Document tab." }) });
 }
 
 // src/screens/vms/pending.tsx
 import { Undo2 as Undo25 } from "./lib-lucide-a0a83696.js";
-import { jsx as jsx107 } from "./lib-preact-3d10af82.js";
-var revert = (vm, key) => action({
-  label: key ? "Revert" : "Revert all",
-  title: `Revert ${key ?? "the pending changes"} of ${vm.name}`,
+import { jsx as jsx112 } from "./lib-preact-3d10af82.js";
+var revert = (vm, key2) => action({
+  label: key2 ? "Revert" : "Revert all",
+  title: `Revert ${key2 ?? "the pending changes"} of ${vm.name}`,
   icon: Undo25,
   needs: "Vms.RevertPending",
   vm,
-  command: () => clusterctl("vm", "revert", vm.name, key),
-  run: () => api.post(url`/vms/${vm.name}/revert`, { keys: key ? [key] : [] })
+  command: () => clusterctl("vm", "revert", vm.name, key2),
+  run: () => api.post(url`/vms/${vm.name}/revert`, { keys: key2 ? [key2] : [] })
 });
-var shown = (value) => value ? /* @__PURE__ */ jsx107("code", { children: value }) : /* @__PURE__ */ jsx107("span", { class: "muted", children: "Not set" });
+var shown = (value) => value ? /* @__PURE__ */ jsx112("code", { children: value }) : /* @__PURE__ */ jsx112("span", { class: "muted", children: "Not set" });
 function PendingChanges({ vm }) {
   if (vm.pending.length === 0) return null;
-  return /* @__PURE__ */ jsx107(
+  return /* @__PURE__ */ jsx112(
     Card,
     {
       flush: true,
       title: "Pending changes",
       description: "They take effect at the VM's next start or reboot. The settings below include them.",
-      actions: /* @__PURE__ */ jsx107(ActionBar, { actions: [revert(vm)] }),
-      children: /* @__PURE__ */ jsx107(
+      actions: /* @__PURE__ */ jsx112(ActionBar, { actions: [revert(vm)] }),
+      children: /* @__PURE__ */ jsx112(
         Table,
         {
           label: "Pending changes",
           rows: vm.pending,
-          rowKey: ({ key }) => key,
+          rowKey: ({ key: key2 }) => key2,
           columns: [
-            { title: "Setting", cell: ({ key }) => key },
+            { title: "Setting", cell: ({ key: key2 }) => key2 },
             { title: "Current", wrap: true, cell: ({ current }) => shown(current) },
             { title: "Pending", wrap: true, cell: ({ pending }) => shown(pending) },
             {
               title: "Actions",
               hideTitle: true,
               right: true,
-              cell: ({ key }) => /* @__PURE__ */ jsx107(ActionButton, { small: true, action: revert(vm, key) })
+              cell: ({ key: key2 }) => /* @__PURE__ */ jsx112(ActionButton, { small: true, action: revert(vm, key2) })
             }
           ]
         }
@@ -10719,7 +11203,7 @@ function PendingChanges({ vm }) {
 
 // src/screens/vms/placement.tsx
 import { Eye, EyeOff } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment79, jsx as jsx108, jsxs as jsxs97 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment82, jsx as jsx113, jsxs as jsxs101 } from "./lib-preact-3d10af82.js";
 var MOBILITY = {
   live: "It can move while it runs",
   cold: "It has to be stopped to move",
@@ -10732,10 +11216,10 @@ function verdict(place, best) {
     place.together > 0 && `has ${plural(place.together, "VM")} to stay with`,
     place.apart > 0 && `has ${plural(place.apart, "VM")} to stay away from`
   ].filter(Boolean);
-  const other = place.denied ? /* @__PURE__ */ jsx108(Badge, { tone: "warn", children: "Excluded" }) : /* @__PURE__ */ jsx108(Badge, { children: best ? "Next choice" : "Possible" });
-  return /* @__PURE__ */ jsxs97("div", { class: "row wrap", children: [
-    place.here ? /* @__PURE__ */ jsx108(Badge, { tone: "ok", children: "Current node" }) : other,
-    /* @__PURE__ */ jsx108("span", { class: "muted", children: capitalize(notes.join("; ")) })
+  const other = place.denied ? /* @__PURE__ */ jsx113(Badge, { tone: "warn", children: "Excluded" }) : /* @__PURE__ */ jsx113(Badge, { children: best ? "Next choice" : "Possible" });
+  return /* @__PURE__ */ jsxs101("div", { class: "row wrap", children: [
+    place.here ? /* @__PURE__ */ jsx113(Badge, { tone: "ok", children: "Current node" }) : other,
+    /* @__PURE__ */ jsx113("span", { class: "muted", children: capitalize(notes.join("; ")) })
   ] });
 }
 function columns3(places) {
@@ -10748,11 +11232,11 @@ function columns3(places) {
       title: "Memory reserved",
       width: "26%",
       wideOnly: true,
-      cell: ({ memory_bytes: used, memory_total_bytes: all }) => /* @__PURE__ */ jsx108(MemoryMeter, { used, all })
+      cell: ({ memory_bytes: used, memory_total_bytes: all }) => /* @__PURE__ */ jsx113(MemoryMeter, { used, all })
     }
   ];
   return [
-    { title: "Node", cell: (place) => /* @__PURE__ */ jsx108(NodeLink, { node: place.node }) },
+    { title: "Node", cell: (place) => /* @__PURE__ */ jsx113(NodeLink, { node: place.node }) },
     { title: "Verdict", wrap: true, cell: (place) => verdict(place, place === best) },
     ...places.some((place) => place.cpus_total > 0) ? load : []
   ];
@@ -10772,20 +11256,20 @@ function Outlook({ vm, why }) {
   const next = why.places.find((place) => !place.here && !place.denied)?.node;
   const ignoredBy = why.resource?.ignored_by;
   if (!why.ha)
-    return /* @__PURE__ */ jsx108(Notice, { tone: "neutral", children: "HA is off. If its node fails, the VM stays down until the node is back." });
-  if (ignoredBy) return /* @__PURE__ */ jsxs97(Notice, { tone: "warn", children: [
+    return /* @__PURE__ */ jsx113(Notice, { tone: "neutral", children: "HA is off. If its node fails, the VM stays down until the node is back." });
+  if (ignoredBy) return /* @__PURE__ */ jsxs101(Notice, { tone: "warn", children: [
     "HA ignores this VM, at the request of ",
     ignoredBy,
     "."
   ] });
   if (vm.phase !== "started") return null;
-  return next ? /* @__PURE__ */ jsxs97(Notice, { tone: "ok", children: [
+  return next ? /* @__PURE__ */ jsxs101(Notice, { tone: "ok", children: [
     "If ",
     vm.node,
     " fails, the best node for a restart is now ",
     next,
     "."
-  ] }) : /* @__PURE__ */ jsxs97(Notice, { tone: "warn", children: [
+  ] }) : /* @__PURE__ */ jsxs101(Notice, { tone: "warn", children: [
     "If ",
     vm.node,
     " fails, no other node can take this VM."
@@ -10794,25 +11278,25 @@ function Outlook({ vm, why }) {
 function Placement({ vm }) {
   const stored2 = useDocument2(vm.name).data;
   const settings = stored2?.value ? [editHa({ vm, spec: stored2.value, revision: stored2.revision }, "Settings")] : [];
-  return /* @__PURE__ */ jsx108(Loaded, { from: useResource(url`/vms/${vm.name}/explain`, { everyMs: 1e4 }), children: (why) => /* @__PURE__ */ jsxs97(Fragment79, { children: [
-    /* @__PURE__ */ jsx108(Outlook, { vm, why }),
-    /* @__PURE__ */ jsx108(Card, { title: "Where it can run", description: "The best nodes come first.", flush: true, children: /* @__PURE__ */ jsx108(Table, { label: "Nodes", rows: why.places, columns: columns3(why.places), rowKey: (place) => place.node }) }),
-    /* @__PURE__ */ jsxs97("div", { class: "split", children: [
-      /* @__PURE__ */ jsx108(Card, { title: "What happened, and why", flush: true, children: /* @__PURE__ */ jsx108(EventList, { events: why.events }) }),
-      /* @__PURE__ */ jsxs97(
+  return /* @__PURE__ */ jsx113(Loaded, { from: useResource(url`/vms/${vm.name}/explain`, { everyMs: 1e4 }), children: (why) => /* @__PURE__ */ jsxs101(Fragment82, { children: [
+    /* @__PURE__ */ jsx113(Outlook, { vm, why }),
+    /* @__PURE__ */ jsx113(Card, { title: "Where it can run", description: "The best nodes come first.", flush: true, children: /* @__PURE__ */ jsx113(Table, { label: "Nodes", rows: why.places, columns: columns3(why.places), rowKey: (place) => place.node }) }),
+    /* @__PURE__ */ jsxs101("div", { class: "split", children: [
+      /* @__PURE__ */ jsx113(Card, { title: "What happened, and why", flush: true, children: /* @__PURE__ */ jsx113(EventList, { events: why.events }) }),
+      /* @__PURE__ */ jsxs101(
         Card,
         {
           title: "Placement",
-          actions: /* @__PURE__ */ jsx108(ActionBar, { actions: [...settings, attention(vm, !!why.resource?.ignored_by)] }),
+          actions: /* @__PURE__ */ jsx113(ActionBar, { actions: [...settings, attention(vm, !!why.resource?.ignored_by)] }),
           children: [
-            /* @__PURE__ */ jsx108(
+            /* @__PURE__ */ jsx113(
               Facts,
               {
                 items: [
                   ["Should be", capitalize(why.resource?.requested ?? "")],
                   ["Reason", why.resource?.reason],
                   ["Mobility", MOBILITY[why.mobility] ?? why.mobility],
-                  ["Rules", why.rules.length > 0 ? /* @__PURE__ */ jsx108(Lines, { lines: why.rules }) : "None"],
+                  ["Rules", why.rules.length > 0 ? /* @__PURE__ */ jsx113(Lines, { lines: why.rules }) : "None"],
                   ["Returns to", why.home],
                   ["Priority", why.ha && why.priority],
                   ["Starts after", why.after.join(", ")],
@@ -10821,11 +11305,11 @@ function Placement({ vm }) {
                     why.ha && `${why.max_restarts} here, then on ${plural(why.max_relocations, "other node")}`
                   ],
                   ["Failed starts", why.start_failures > 0 && why.start_failures],
-                  ["Next try", why.retry_at_unix_ms && /* @__PURE__ */ jsx108(Time, { unixMs: why.retry_at_unix_ms })]
+                  ["Next try", why.retry_at_unix_ms && /* @__PURE__ */ jsx113(Time, { unixMs: why.retry_at_unix_ms })]
                 ]
               }
             ),
-            /* @__PURE__ */ jsx108(Command, { text: clusterctl("ha", "explain", vm.name) })
+            /* @__PURE__ */ jsx113(Command, { text: clusterctl("ha", "explain", vm.name) })
           ]
         }
       )
@@ -10835,7 +11319,7 @@ function Placement({ vm }) {
 
 // src/screens/vms/snapshots.tsx
 import { Camera, Clock, Trash2 as Trash219, Undo2 as Undo26 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment80, jsx as jsx109, jsxs as jsxs98 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment83, jsx as jsx114, jsxs as jsxs102 } from "./lib-preact-3d10af82.js";
 var take = (vm) => action({
   label: "Take snapshot",
   title: `Take a snapshot of ${vm.name}`,
@@ -10843,10 +11327,10 @@ var take = (vm) => action({
   needs: "Vms.CreateSnapshot",
   vm,
   initial: { snapshot: "", description: "", memory: false },
-  form: (form) => /* @__PURE__ */ jsxs98(Fragment80, { children: [
-    /* @__PURE__ */ jsx109(TextField, { label: "Name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("snapshot") }),
-    /* @__PURE__ */ jsx109(TextField, { label: "Description", rows: 2, ...form.bind("description") }),
-    vm.phase === "started" && /* @__PURE__ */ jsx109(
+  form: (form) => /* @__PURE__ */ jsxs102(Fragment83, { children: [
+    /* @__PURE__ */ jsx114(TextField, { label: "Name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("snapshot") }),
+    /* @__PURE__ */ jsx114(TextField, { label: "Description", rows: 2, ...form.bind("description") }),
+    vm.phase === "started" && /* @__PURE__ */ jsx114(
       CheckField,
       {
         label: "Include memory",
@@ -10875,18 +11359,18 @@ function schedule(subject) {
       keep_weekly: stored2?.keep_weekly ?? NaN,
       keep_monthly: stored2?.keep_monthly ?? NaN
     },
-    form: (form) => /* @__PURE__ */ jsxs98(Fragment80, { children: [
-      /* @__PURE__ */ jsx109(TextField, { label: "When", hint: "Such as hourly or 02:30. Empty: never.", ...form.bind("schedule") }),
-      /* @__PURE__ */ jsx109(TextField, { label: "Time zone", placeholder: "UTC", ...form.bind("timezone") }),
-      /* @__PURE__ */ jsx109(NumberField, { label: "Keep newest", min: 1, max: 64, placeholder: "7", ...form.bind("keep") }),
-      /* @__PURE__ */ jsx109(NumberField, { label: "Keep daily", min: 0, max: 64, placeholder: "0", ...form.bind("keep_daily") }),
-      /* @__PURE__ */ jsx109(NumberField, { label: "Keep weekly", min: 0, max: 64, placeholder: "0", ...form.bind("keep_weekly") }),
-      /* @__PURE__ */ jsx109(NumberField, { label: "Keep monthly", min: 0, max: 64, placeholder: "0", ...form.bind("keep_monthly") })
+    form: (form) => /* @__PURE__ */ jsxs102(Fragment83, { children: [
+      /* @__PURE__ */ jsx114(TextField, { label: "When", hint: "Such as hourly or 02:30. Empty: never.", ...form.bind("schedule") }),
+      /* @__PURE__ */ jsx114(TextField, { label: "Time zone", placeholder: "UTC", ...form.bind("timezone") }),
+      /* @__PURE__ */ jsx114(NumberField, { label: "Keep newest", min: 1, max: 64, placeholder: "7", ...form.bind("keep") }),
+      /* @__PURE__ */ jsx114(NumberField, { label: "Keep daily", min: 0, max: 64, placeholder: "0", ...form.bind("keep_daily") }),
+      /* @__PURE__ */ jsx114(NumberField, { label: "Keep weekly", min: 0, max: 64, placeholder: "0", ...form.bind("keep_weekly") }),
+      /* @__PURE__ */ jsx114(NumberField, { label: "Keep monthly", min: 0, max: 64, placeholder: "0", ...form.bind("keep_monthly") })
     ] }),
     edits: (values) => {
       if (!values.schedule) return { snapshots: void 0 };
       const keys = ["schedule", "timezone", "keep", "keep_daily", "keep_weekly", "keep_monthly"];
-      return Object.fromEntries(keys.map((key) => [`snapshots.${key}`, values[key]]));
+      return Object.fromEntries(keys.map((key2) => [`snapshots.${key2}`, values[key2]]));
     }
   });
 }
@@ -10900,10 +11384,10 @@ function restore2(vm, { name, complete, unattributed, restores, leaves, memory_b
     when: complete && !unattributed,
     confirm: `Everything that was written to the disks since ${dateTime(taken_unix_ms)} is lost.`,
     initial: { hardware: true, memory: true },
-    form: (form) => /* @__PURE__ */ jsxs98(Fragment80, { children: [
-      restores.length > 0 && /* @__PURE__ */ jsx109(CheckField, { label: "Restore the hardware settings", hint: restores.join(", "), ...form.bind("hardware") }),
-      memory_bytes > 0 && form.values.hardware && /* @__PURE__ */ jsx109(CheckField, { label: "Resume from the saved memory at the next start", ...form.bind("memory") }),
-      /* @__PURE__ */ jsxs98(Notice, { children: [
+    form: (form) => /* @__PURE__ */ jsxs102(Fragment83, { children: [
+      restores.length > 0 && /* @__PURE__ */ jsx114(CheckField, { label: "Restore the hardware settings", hint: restores.join(", "), ...form.bind("hardware") }),
+      memory_bytes > 0 && form.values.hardware && /* @__PURE__ */ jsx114(CheckField, { label: "Resume from the saved memory at the next start", ...form.bind("memory") }),
+      /* @__PURE__ */ jsxs102(Notice, { children: [
         "Attached disks and networks, tags, grants, firewall rules, cloud-init data and HA settings do not change.",
         leaves.length > 0 && ` These settings will still differ from the snapshot: ${leaves.join(", ")}.`
       ] })
@@ -10927,7 +11411,7 @@ var discard2 = (vm, { name }) => action({
   run: () => api.delete(url`/vms/${vm.name}/snapshots/${name}`)
 });
 function contents({ complete, running, frozen, memory_bytes }) {
-  if (!complete) return /* @__PURE__ */ jsx109(Badge, { tone: "warn", children: "Incomplete" });
+  if (!complete) return /* @__PURE__ */ jsx114(Badge, { tone: "warn", children: "Incomplete" });
   if (memory_bytes > 0) return "Disks and memory";
   return !running ? "Disks of the stopped VM" : frozen ? "Disks, flushed by the guest" : "Disks, as after a power cut";
 }
@@ -10948,14 +11432,14 @@ var columns4 = (vm) => [
   {
     title: "Snapshot",
     wrap: true,
-    cell: (it) => /* @__PURE__ */ jsxs98(Fragment80, { children: [
-      /* @__PURE__ */ jsxs98("div", { class: "name", title: it.parent && `Descends from ${it.parent}`, children: [
-        /* @__PURE__ */ jsx109("span", { class: "mono muted vm-notes", "aria-hidden": "true", children: it.lines }),
+    cell: (it) => /* @__PURE__ */ jsxs102(Fragment83, { children: [
+      /* @__PURE__ */ jsxs102("div", { class: "name", title: it.parent && `Descends from ${it.parent}`, children: [
+        /* @__PURE__ */ jsx114("span", { class: "mono muted vm-notes", "aria-hidden": "true", children: it.lines }),
         it.name,
         " ",
-        it.unattributed ? /* @__PURE__ */ jsx109(Badge, { tone: "warn", children: "Unattributed" }) : it.current && /* @__PURE__ */ jsx109(Badge, { children: "Current" })
+        it.unattributed ? /* @__PURE__ */ jsx114(Badge, { tone: "warn", children: "Unattributed" }) : it.current && /* @__PURE__ */ jsx114(Badge, { children: "Current" })
       ] }),
-      /* @__PURE__ */ jsx109("div", { class: "muted vm-notes", children: it.description })
+      /* @__PURE__ */ jsx114("div", { class: "muted vm-notes", children: it.description })
     ] })
   },
   { title: "Contents", wideOnly: true, cell: contents },
@@ -10966,13 +11450,13 @@ var columns4 = (vm) => [
     cell: (it) => bytes(it.memory_bytes + sum(it.disks, (disk) => disk.size_bytes))
   },
   { title: "By", wideOnly: true, cell: (it) => it.by },
-  { title: "Taken", cell: (it) => /* @__PURE__ */ jsx109(Time, { unixMs: it.taken_unix_ms }) },
+  { title: "Taken", cell: (it) => /* @__PURE__ */ jsx114(Time, { unixMs: it.taken_unix_ms }) },
   {
     title: "Actions",
     hideTitle: true,
     right: true,
     width: "56px",
-    cell: (it) => /* @__PURE__ */ jsx109(ActionMenu, { label: `Actions for ${it.name}`, actions: [restore2(vm, it), discard2(vm, it)] })
+    cell: (it) => /* @__PURE__ */ jsx114(ActionMenu, { label: `Actions for ${it.name}`, actions: [restore2(vm, it), discard2(vm, it)] })
   }
 ];
 function Snapshots({ vm }) {
@@ -10981,21 +11465,21 @@ function Snapshots({ vm }) {
     spec?.snapshots && `Scheduled: ${spec.snapshots.schedule}.`,
     !isStopped(vm) && "To restore a snapshot, shut the VM down first."
   ];
-  return /* @__PURE__ */ jsx109(
+  return /* @__PURE__ */ jsx114(
     Card,
     {
       title: "Snapshots",
       description: notes.filter(Boolean).join(" "),
-      actions: /* @__PURE__ */ jsx109(ActionBar, { actions: [take(vm), ...spec ? [schedule({ vm, spec, revision })] : []] }),
+      actions: /* @__PURE__ */ jsx114(ActionBar, { actions: [take(vm), ...spec ? [schedule({ vm, spec, revision })] : []] }),
       flush: true,
-      children: /* @__PURE__ */ jsx109(Loaded, { from: useResource(url`/vms/${vm.name}/snapshots`), children: ({ snapshots }) => /* @__PURE__ */ jsx109(
+      children: /* @__PURE__ */ jsx114(Loaded, { from: useResource(url`/vms/${vm.name}/snapshots`), children: ({ snapshots }) => /* @__PURE__ */ jsx114(
         Table,
         {
           label: "Snapshots",
           rows: tree(snapshots),
           columns: columns4(vm),
           rowKey: (it) => it.name,
-          empty: /* @__PURE__ */ jsx109(Empty, { icon: Camera, title: "No snapshots", children: "A snapshot keeps the VM's disks and hardware settings, so that you can go back after a risky change." })
+          empty: /* @__PURE__ */ jsx114(Empty, { icon: Camera, title: "No snapshots", children: "A snapshot keeps the VM's disks and hardware settings, so that you can go back after a risky change." })
         }
       ) })
     }
@@ -11004,19 +11488,19 @@ function Snapshots({ vm }) {
 
 // src/screens/vms/summary.tsx
 import { Cpu as Cpu3, HardDrive as HardDrive5, MemoryStick as MemoryStick3, Network as Network3 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment81, jsx as jsx110, jsxs as jsxs99 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment84, jsx as jsx115, jsxs as jsxs103 } from "./lib-preact-3d10af82.js";
 function Current({ vm: { usage, cpus, memory_bytes } }) {
   if (!usage) return null;
-  return /* @__PURE__ */ jsxs99("div", { class: "grid small", children: [
-    /* @__PURE__ */ jsx110(Stat, { label: "CPU", icon: Cpu3, value: percent(usage.cpu_milli, 1e3 * cpus), unit: `of ${plural(cpus, "vCPU")}`, children: /* @__PURE__ */ jsx110(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" }) }),
-    /* @__PURE__ */ jsx110(Stat, { label: "Memory", icon: MemoryStick3, value: bytes(usage.memory_used_bytes), unit: `of ${bytes(memory_bytes)}`, children: /* @__PURE__ */ jsx110(Meter, { label: "Memory", value: usage.memory_used_bytes, max: memory_bytes, text: "" }) }),
-    /* @__PURE__ */ jsx110(Stat, { label: "Disk", icon: HardDrive5, value: rate(usage.disk_read_bytes_s + usage.disk_written_bytes_s), children: /* @__PURE__ */ jsxs99("span", { class: "hint", children: [
+  return /* @__PURE__ */ jsxs103("div", { class: "grid small", children: [
+    /* @__PURE__ */ jsx115(Stat, { label: "CPU", icon: Cpu3, value: percent(usage.cpu_milli, 1e3 * cpus), unit: `of ${plural(cpus, "vCPU")}`, children: /* @__PURE__ */ jsx115(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" }) }),
+    /* @__PURE__ */ jsx115(Stat, { label: "Memory", icon: MemoryStick3, value: bytes(usage.memory_used_bytes), unit: `of ${bytes(memory_bytes)}`, children: /* @__PURE__ */ jsx115(Meter, { label: "Memory", value: usage.memory_used_bytes, max: memory_bytes, text: "" }) }),
+    /* @__PURE__ */ jsx115(Stat, { label: "Disk", icon: HardDrive5, value: rate(usage.disk_read_bytes_s + usage.disk_written_bytes_s), children: /* @__PURE__ */ jsxs103("span", { class: "hint", children: [
       bytes(usage.disk_read_bytes),
       " read, ",
       bytes(usage.disk_written_bytes),
       " written"
     ] }) }),
-    /* @__PURE__ */ jsx110(Stat, { label: "Network", icon: Network3, value: rate(usage.network_received_bytes_s + usage.network_sent_bytes_s), children: /* @__PURE__ */ jsxs99("span", { class: "hint", children: [
+    /* @__PURE__ */ jsx115(Stat, { label: "Network", icon: Network3, value: rate(usage.network_received_bytes_s + usage.network_sent_bytes_s), children: /* @__PURE__ */ jsxs103("span", { class: "hint", children: [
       bytes(usage.network_received_bytes),
       " in, ",
       bytes(usage.network_sent_bytes),
@@ -11031,27 +11515,27 @@ function agentOf({ guest_agent: agent }) {
 }
 var addressesOf2 = ({ nics, guest_agent: agent }) => [.../* @__PURE__ */ new Set([...nics.flatMap(({ ip, ip6 }) => [ip, ip6]), ...agent?.addresses ?? []])].filter(Boolean);
 function Summary2({ vm }) {
-  const tags = vm.tags.map((tag) => /* @__PURE__ */ jsx110("a", { class: "tag", href: url`/vms?tag=${tag}`, children: tag }, tag));
-  const events2 = /* @__PURE__ */ jsx110(Card, { title: "Recent events", flush: true, children: /* @__PURE__ */ jsx110(EventList, { events: vm.events.slice(-6) }) });
-  return /* @__PURE__ */ jsxs99(Fragment81, { children: [
-    /* @__PURE__ */ jsx110(Current, { vm }),
-    /* @__PURE__ */ jsxs99("div", { class: "split", children: [
-      /* @__PURE__ */ jsxs99("div", { class: "stack", children: [
-        vm.description && /* @__PURE__ */ jsx110(Card, { title: "Notes", children: /* @__PURE__ */ jsx110("p", { class: "vm-notes", children: vm.description }) }),
-        vm.template ? /* @__PURE__ */ jsx110(Card, { title: "Template", children: /* @__PURE__ */ jsx110("p", { class: "muted", children: "A template never runs. Each clone of it is a new VM with its own copy of the disks." }) }) : /* @__PURE__ */ jsx110(UsageGraphs, { path: url`/vms/${vm.name}/usage`, cpus: vm.cpus, memoryBytes: vm.memory_bytes }),
+  const tags = vm.tags.map((tag) => /* @__PURE__ */ jsx115("a", { class: "tag", href: url`/vms?tag=${tag}`, children: tag }, tag));
+  const events2 = /* @__PURE__ */ jsx115(Card, { title: "Recent events", flush: true, children: /* @__PURE__ */ jsx115(EventList, { events: vm.events.slice(-6) }) });
+  return /* @__PURE__ */ jsxs103(Fragment84, { children: [
+    /* @__PURE__ */ jsx115(Current, { vm }),
+    /* @__PURE__ */ jsxs103("div", { class: "split", children: [
+      /* @__PURE__ */ jsxs103("div", { class: "stack", children: [
+        vm.description && /* @__PURE__ */ jsx115(Card, { title: "Notes", children: /* @__PURE__ */ jsx115("p", { class: "vm-notes", children: vm.description }) }),
+        vm.template ? /* @__PURE__ */ jsx115(Card, { title: "Template", children: /* @__PURE__ */ jsx115("p", { class: "muted", children: "A template never runs. Each clone of it is a new VM with its own copy of the disks." }) }) : /* @__PURE__ */ jsx115(UsageGraphs, { path: url`/vms/${vm.name}/usage`, cpus: vm.cpus, memoryBytes: vm.memory_bytes }),
         !vm.usage && events2
       ] }),
-      /* @__PURE__ */ jsxs99("div", { class: "stack", children: [
-        /* @__PURE__ */ jsx110(Card, { title: "Details", children: /* @__PURE__ */ jsx110(
+      /* @__PURE__ */ jsxs103("div", { class: "stack", children: [
+        /* @__PURE__ */ jsx115(Card, { title: "Details", children: /* @__PURE__ */ jsx115(
           Facts,
           {
             items: [
-              ["Node", vm.node && /* @__PURE__ */ jsx110(NodeLink, { node: vm.node })],
+              ["Node", vm.node && /* @__PURE__ */ jsx115(NodeLink, { node: vm.node })],
               ["Status", vm.message],
               ["Uptime", vm.usage && duration(1e3 * Math.max(1, vm.usage.uptime_s))],
               ["Size", `${plural(vm.cpus, "vCPU")}, ${bytes(vm.memory_bytes)}`],
               ["ID", vm.vmid],
-              ["Tags", tags.length > 0 && /* @__PURE__ */ jsx110("span", { class: "row wrap", children: tags })],
+              ["Tags", tags.length > 0 && /* @__PURE__ */ jsx115("span", { class: "row wrap", children: tags })],
               ["HA", vm.ha ? "Restarts on another node if its node fails" : "Off"],
               ["Guest agent", agentOf(vm)],
               ["Addresses", addressesOf2(vm).join(", ")],
@@ -11066,21 +11550,21 @@ function Summary2({ vm }) {
 }
 
 // src/screens/vms/page.tsx
-import { Fragment as Fragment82, jsx as jsx111, jsxs as jsxs100 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment85, jsx as jsx116, jsxs as jsxs104 } from "./lib-preact-3d10af82.js";
 var tasksOf = (vm, tasks = []) => tasks.filter((task) => /^(vm\.|backup\.(create|restore|verify)$)/.test(task.kind) && task.subject === vm.name);
 function Tasks({ vm }) {
-  return /* @__PURE__ */ jsx111(Card, { flush: true, children: /* @__PURE__ */ jsx111(Loaded, { from: useTasks(1e3), children: ({ tasks }) => tasksOf(vm, tasks).length > 0 ? /* @__PURE__ */ jsx111(TaskTable, { tasks: tasksOf(vm, tasks) }) : /* @__PURE__ */ jsx111(Empty, { icon: ListChecks3, title: "No recent tasks", children: "Starts, migrations and snapshots of this VM appear here with their logs." }) }) });
+  return /* @__PURE__ */ jsx116(Card, { flush: true, children: /* @__PURE__ */ jsx116(Loaded, { from: useTasks(1e3), children: ({ tasks }) => tasksOf(vm, tasks).length > 0 ? /* @__PURE__ */ jsx116(TaskTable, { tasks: tasksOf(vm, tasks) }) : /* @__PURE__ */ jsx116(Empty, { icon: ListChecks3, title: "No recent tasks", children: "Starts, migrations and snapshots of this VM appear here with their logs." }) }) });
 }
 function RunningTask({ id }) {
   const task = useResource(url`/tasks/${id}`, { everyMs: 1e3 }).data;
   if (task?.state !== "running" || !task.progress?.total) return null;
-  return /* @__PURE__ */ jsxs100(Notice, { title: taskTitle(task), children: [
-    /* @__PURE__ */ jsxs100("p", { children: [
+  return /* @__PURE__ */ jsxs104(Notice, { title: taskTitle(task), children: [
+    /* @__PURE__ */ jsxs104("p", { children: [
       capitalize(task.progress.text),
       " \xB7 ",
-      /* @__PURE__ */ jsx111("a", { href: url`/tasks/${id}`, children: "View task" })
+      /* @__PURE__ */ jsx116("a", { href: url`/tasks/${id}`, children: "View task" })
     ] }),
-    /* @__PURE__ */ jsx111(Progress, { label: taskTitle(task), done: task.progress.done, total: task.progress.total })
+    /* @__PURE__ */ jsx116(Progress, { label: taskTitle(task), done: task.progress.done, total: task.progress.total })
   ] });
 }
 var TABS4 = [
@@ -11088,11 +11572,11 @@ var TABS4 = [
   { id: "display", label: "Display", Content: DisplayTab },
   { id: "console", label: "Console", Content: ConsoleTab },
   { id: "hardware", label: "Hardware", Content: Hardware },
-  { id: "firewall", label: "Firewall", Content: ({ vm }) => /* @__PURE__ */ jsx111(FirewallTab, { id: `vm/${vm.name}`, vm }) },
+  { id: "firewall", label: "Firewall", Content: ({ vm }) => /* @__PURE__ */ jsx116(FirewallTab, { id: `vm/${vm.name}`, vm }) },
   { id: "snapshots", label: "Snapshots", Content: Snapshots },
   { id: "backups", label: "Backups", Content: VmBackups },
   { id: "ha", label: "High availability", Content: Placement },
-  { id: "history", label: "History", Content: ({ vm }) => /* @__PURE__ */ jsx111(Changes, { path: documentPath(vm.name), exact: true, vm }) },
+  { id: "history", label: "History", Content: ({ vm }) => /* @__PURE__ */ jsx116(Changes, { path: documentPath(vm.name), exact: true, vm }) },
   { id: "document", label: "Document", Content: DocumentTab },
   { id: "tasks", label: "Tasks", Content: Tasks }
 ];
@@ -11103,56 +11587,56 @@ function Body2({ vm, name, tab }) {
     ({ id }) => id === "display" ? showsDisplay(vm) : !vm.template || !["console", "ha"].includes(id)
   ).filter(({ id }) => id !== "backups" || can("Backups.List", vm));
   const tone = toneOf(vm.phase);
-  return /* @__PURE__ */ jsxs100(Fragment82, { children: [
-    /* @__PURE__ */ jsx111(Tabs, { current: tab, tabs: tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) })) }),
-    vm.isolated && /* @__PURE__ */ jsx111(Notice, { tone: "warn", children: "Paused because its node lost contact with the cluster. It resumes by itself, unless it has failed over." }),
-    vm.guest_crash && /* @__PURE__ */ jsxs100(Notice, { tone: "danger", children: [
+  return /* @__PURE__ */ jsxs104(Fragment85, { children: [
+    /* @__PURE__ */ jsx116(Tabs, { current: tab, tabs: tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) })) }),
+    vm.isolated && /* @__PURE__ */ jsx116(Notice, { tone: "warn", children: "Paused because its node lost contact with the cluster. It resumes by itself, unless it has failed over." }),
+    vm.guest_crash && /* @__PURE__ */ jsxs104(Notice, { tone: "danger", children: [
       "The guest crashed and has not rebooted: ",
       vm.guest_crash
     ] }),
-    vm.pause_reason && !vm.isolated && /* @__PURE__ */ jsxs100(Notice, { tone: "warn", children: [
+    vm.pause_reason && !vm.isolated && /* @__PURE__ */ jsxs104(Notice, { tone: "warn", children: [
       "Paused until there is space: ",
       vm.pause_reason
     ] }),
-    vm.message && !["stopped", "started", "starting", "stopping", "migrating"].includes(vm.phase) && /* @__PURE__ */ jsx111(Notice, { tone: tone === "danger" ? tone : "warn", children: vm.message }),
-    running.map(({ task_id }) => /* @__PURE__ */ jsx111(RunningTask, { id: task_id }, task_id)),
-    ["hardware", "document"].includes(tab) && /* @__PURE__ */ jsx111(PendingChanges, { vm }),
-    Content2 ? /* @__PURE__ */ jsx111(Content2, { vm }, tab) : /* @__PURE__ */ jsx111(Empty, { icon: Compass2, title: "A VM has no such page" })
+    vm.message && !["stopped", "started", "starting", "stopping", "migrating"].includes(vm.phase) && /* @__PURE__ */ jsx116(Notice, { tone: tone === "danger" ? tone : "warn", children: vm.message }),
+    running.map(({ task_id }) => /* @__PURE__ */ jsx116(RunningTask, { id: task_id }, task_id)),
+    ["hardware", "document"].includes(tab) && /* @__PURE__ */ jsx116(PendingChanges, { vm }),
+    Content2 ? /* @__PURE__ */ jsx116(Content2, { vm }, tab) : /* @__PURE__ */ jsx116(Empty, { icon: Compass2, title: "A VM has no such page" })
   ] });
 }
 function VmPage({ name, tab }) {
   const resource = useVm(name);
   const vm = resource.data;
-  return /* @__PURE__ */ jsxs100(Fragment82, { children: [
-    /* @__PURE__ */ jsx111(
+  return /* @__PURE__ */ jsxs104(Fragment85, { children: [
+    /* @__PURE__ */ jsx116(
       PageHeader,
       {
         title: vm?.name ?? name,
         back: { label: "Virtual machines", href: "/vms" },
-        badges: vm && /* @__PURE__ */ jsxs100(Fragment82, { children: [
-          /* @__PURE__ */ jsx111(VmStatus, { vm }),
-          vm.ha && /* @__PURE__ */ jsx111(Badge, { children: "HA" }),
-          vm.protected && /* @__PURE__ */ jsx111(Badge, { title: "It cannot be deleted", children: "Protected" }),
-          vm.pending.length > 0 && /* @__PURE__ */ jsx111(Badge, { tone: "warn", children: "Changes pending" }),
-          vm.node && /* @__PURE__ */ jsxs100("span", { class: "muted", children: [
+        badges: vm && /* @__PURE__ */ jsxs104(Fragment85, { children: [
+          /* @__PURE__ */ jsx116(VmStatus, { vm }),
+          vm.ha && /* @__PURE__ */ jsx116(Badge, { children: "HA" }),
+          vm.protected && /* @__PURE__ */ jsx116(Badge, { title: "It cannot be deleted", children: "Protected" }),
+          vm.pending.length > 0 && /* @__PURE__ */ jsx116(Badge, { tone: "warn", children: "Changes pending" }),
+          vm.node && /* @__PURE__ */ jsxs104("span", { class: "muted", children: [
             "on ",
             vm.node
           ] })
         ] }),
-        children: vm && /* @__PURE__ */ jsx111(ActionBar, { actions: vmActions(vm), primary: vm.phase !== "started" || vm.paused })
+        children: vm && /* @__PURE__ */ jsx116(ActionBar, { actions: vmActions(vm), primary: vm.phase !== "started" || vm.paused })
       }
     ),
-    /* @__PURE__ */ jsx111(Loaded, { from: resource, children: (vm2) => /* @__PURE__ */ jsx111(Body2, { vm: vm2, name, tab }) })
+    /* @__PURE__ */ jsx116(Loaded, { from: resource, children: (vm2) => /* @__PURE__ */ jsx116(Body2, { vm: vm2, name, tab }) })
   ] });
 }
 
 // src/screens/vms/index.tsx
-import { jsx as jsx112 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx117 } from "./lib-preact-3d10af82.js";
 var mayList = () => can("Vms.Select");
 var openCreatePage = () => ({
   ...action({
     label: "Create VM",
-    icon: Plus18,
+    icon: Plus19,
     needs: "Vms.Create",
     vm: "any",
     command: () => clusterctl("vm", "create"),
@@ -11164,15 +11648,15 @@ var vms = {
   routes: [
     {
       path: "/vms",
-      render: () => /* @__PURE__ */ jsx112(VmList, {}),
+      render: () => /* @__PURE__ */ jsx117(VmList, {}),
       allowed: mayList,
       nav: { label: "Virtual machines", icon: Monitor5, section: "", order: 20 }
     },
-    { path: CREATE_PAGE, render: () => /* @__PURE__ */ jsx112(CreatePage, {}), allowed: () => can("Vms.Create", "any") },
-    { path: "/vms/:vm/console/window", render: ({ vm = "" }) => /* @__PURE__ */ jsx112(ConsoleWindow, { name: vm }), bare: true },
+    { path: CREATE_PAGE, render: () => /* @__PURE__ */ jsx117(CreatePage, {}), allowed: () => can("Vms.Create", "any") },
+    { path: "/vms/:vm/console/window", render: ({ vm = "" }) => /* @__PURE__ */ jsx117(ConsoleWindow, { name: vm }), bare: true },
     {
       path: "/vms/:vm/:tab?",
-      render: ({ vm = "", tab = "" }) => /* @__PURE__ */ jsx112(VmPage, { name: vm, tab }, vm),
+      render: ({ vm = "", tab = "" }) => /* @__PURE__ */ jsx117(VmPage, { name: vm, tab }, vm),
       allowed: mayList
     }
   ],
@@ -11180,21 +11664,27 @@ var vms = {
 };
 
 // src/screens/index.tsx
-import { jsx as jsx113 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx118 } from "./lib-preact-3d10af82.js";
 var general = {
   routes: [
     {
       path: "/",
-      render: () => /* @__PURE__ */ jsx113(Overview, {}),
+      render: () => /* @__PURE__ */ jsx118(Overview, {}),
       nav: { label: "Overview", icon: LayoutDashboard, section: "", order: 10 }
     },
     {
       path: "/tasks",
-      render: () => /* @__PURE__ */ jsx113(TaskList, {}),
+      render: () => /* @__PURE__ */ jsx118(TaskList, {}),
       allowed: () => can("Tasks.List"),
       nav: { label: "Tasks", icon: ListChecks4, section: "", order: 30 }
     },
-    { path: "/tasks/:id", render: ({ id = "" }) => /* @__PURE__ */ jsx113(TaskPage, { id }, id), allowed: () => can("Tasks.List") }
+    { path: "/tasks/:id", render: ({ id = "" }) => /* @__PURE__ */ jsx118(TaskPage, { id }, id), allowed: () => can("Tasks.List") },
+    {
+      path: "/guide",
+      render: () => /* @__PURE__ */ jsx118(GuidePage, {}),
+      allowed: mayUseGuide,
+      nav: { label: "Setup guide", icon: Compass3, section: "Administration", order: 55 }
+    }
   ]
 };
 var AREAS = [general, vms, cluster, backups];
@@ -11204,12 +11694,12 @@ var navigation = () => ROUTES.filter(isAllowed).flatMap(({ nav, path }) => nav ?
 
 // src/shell/palette.tsx
 import { HardDrive as HardDrive6, LogOut as LogOut2, Monitor as Monitor7, Search as Search3, Server as Server3, Zap } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment83 } from "./lib-preact-3d10af82.js";
-import { useEffect as useEffect20, useState as useState24 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment86 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect21, useState as useState25 } from "./lib-preact-3d10af82.js";
 
 // src/shell/sidebar.tsx
 import { ChevronsUpDown, LogOut, UserRound } from "./lib-lucide-a0a83696.js";
-import { jsx as jsx114, jsxs as jsxs101 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx119, jsxs as jsxs105 } from "./lib-preact-3d10af82.js";
 function leave2() {
   logOut().catch((error) => toast({ title: "Logging out failed", tone: "danger", body: messageOf(error) }));
 }
@@ -11217,7 +11707,7 @@ function Account() {
   const me = session.value;
   if (!me) return null;
   const name = me.full_name || me.user.replace(/@local$/, "");
-  return /* @__PURE__ */ jsxs101(
+  return /* @__PURE__ */ jsxs105(
     Menu,
     {
       label: "Account",
@@ -11229,13 +11719,13 @@ function Account() {
         { label: "Log out", icon: LogOut, onSelect: leave2 }
       ],
       children: [
-        /* @__PURE__ */ jsx114("span", { class: "visually-hidden", children: "Account:" }),
-        /* @__PURE__ */ jsx114("span", { class: "avatar", "aria-hidden": "true", children: Array.from(name)[0] }),
-        /* @__PURE__ */ jsxs101("span", { class: "grow truncate", children: [
+        /* @__PURE__ */ jsx119("span", { class: "visually-hidden", children: "Account:" }),
+        /* @__PURE__ */ jsx119("span", { class: "avatar", "aria-hidden": "true", children: Array.from(name)[0] }),
+        /* @__PURE__ */ jsxs105("span", { class: "grow truncate", children: [
           name,
-          /* @__PURE__ */ jsx114("small", { children: capitalize(me.role) || (me.grants.length > 0 ? "Granted VMs only" : "No role") })
+          /* @__PURE__ */ jsx119("small", { children: capitalize(me.role) || (me.grants.length > 0 ? "Granted VMs only" : "No role") })
         ] }),
-        /* @__PURE__ */ jsx114(ChevronsUpDown, {})
+        /* @__PURE__ */ jsx119(ChevronsUpDown, {})
       ]
     }
   );
@@ -11243,29 +11733,29 @@ function Account() {
 function Sidebar() {
   const entries2 = navigation();
   const isCurrent = (href) => currentPath.value === href || currentPath.value.startsWith(`${href}/`);
-  return /* @__PURE__ */ jsxs101("aside", { class: "sidebar", children: [
-    /* @__PURE__ */ jsxs101("a", { class: "brand", href: "/", children: [
-      /* @__PURE__ */ jsx114("img", { src: "/favicon.svg", alt: "", width: 32, height: 32 }),
-      /* @__PURE__ */ jsxs101("span", { class: "grow", children: [
-        /* @__PURE__ */ jsx114("strong", { children: "Holdfast" }),
-        /* @__PURE__ */ jsxs101("small", { class: "truncate", children: [
+  return /* @__PURE__ */ jsxs105("aside", { class: "sidebar", children: [
+    /* @__PURE__ */ jsxs105("a", { class: "brand", href: "/", children: [
+      /* @__PURE__ */ jsx119("img", { src: "/favicon.svg", alt: "", width: 32, height: 32 }),
+      /* @__PURE__ */ jsxs105("span", { class: "grow", children: [
+        /* @__PURE__ */ jsx119("strong", { children: "Holdfast" }),
+        /* @__PURE__ */ jsxs105("small", { class: "truncate", children: [
           session.value?.cluster,
           " \xB7 ",
           session.value?.node
         ] })
       ] })
     ] }),
-    /* @__PURE__ */ jsx114("nav", { "aria-label": "Main", children: SECTIONS.map((section) => {
+    /* @__PURE__ */ jsx119("nav", { "aria-label": "Main", children: SECTIONS.map((section) => {
       const links = entries2.filter((entry) => entry.section === section);
-      return links.length > 0 && /* @__PURE__ */ jsxs101("div", { children: [
-        section && /* @__PURE__ */ jsx114("div", { class: "nav-section", children: section }),
-        links.map(({ href, label, icon: Icon }) => /* @__PURE__ */ jsxs101("a", { class: "nav-link", href, "aria-current": isCurrent(href) ? "page" : void 0, children: [
-          /* @__PURE__ */ jsx114(Icon, {}),
+      return links.length > 0 && /* @__PURE__ */ jsxs105("div", { children: [
+        section && /* @__PURE__ */ jsx119("div", { class: "nav-section", children: section }),
+        links.map(({ href, label, icon: Icon }) => /* @__PURE__ */ jsxs105("a", { class: "nav-link", href, "aria-current": isCurrent(href) ? "page" : void 0, children: [
+          /* @__PURE__ */ jsx119(Icon, {}),
           label
         ] }, href))
       ] }, section);
     }) }),
-    /* @__PURE__ */ jsx114(Account, {})
+    /* @__PURE__ */ jsx119(Account, {})
   ] });
 }
 
@@ -11274,7 +11764,7 @@ import { ListChecks as ListChecks5, LoaderCircle as LoaderCircle3, Menu as MenuI
 
 // src/shell/help.tsx
 import { CircleQuestionMark } from "./lib-lucide-a0a83696.js";
-import { jsx as jsx115, jsxs as jsxs102 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx120, jsxs as jsxs106 } from "./lib-preact-3d10af82.js";
 var PAGES = [
   ["/vms/_new", "how-to/vms.html#create-a-vm"],
   ["/vms/:vm/display", "how-to/console.html"],
@@ -11307,20 +11797,22 @@ var PAGES = [
   ["/audit", "how-to/access.html#audit-log"],
   ["/settings/notifications", "how-to/monitoring.html#notifications"],
   ["/settings/certificates", "how-to/web.html#certificates"],
+  ["/settings/updates", "how-to/updates.html"],
   ["/settings/upgrade", "how-to/upgrading.html"],
   ["/settings", "how-to/configuration.html"],
+  ["/guide", "how-to/web.html#setup-guide"],
   ["/reference", "reference/rest.html"]
 ];
 function Help() {
   const page2 = PAGES.find(([pattern]) => match(pattern, currentPath.value))?.[1] ?? "";
-  return /* @__PURE__ */ jsxs102("a", { class: "button ghost", href: `/manual/${page2}`, target: "_blank", rel: "noreferrer", "aria-label": "Help", children: [
-    /* @__PURE__ */ jsx115(CircleQuestionMark, {}),
-    /* @__PURE__ */ jsx115("span", { class: "wide-only", children: "Help" })
+  return /* @__PURE__ */ jsxs106("a", { class: "button ghost", href: `/manual/${page2}`, target: "_blank", rel: "noreferrer", "aria-label": "Help", children: [
+    /* @__PURE__ */ jsx120(CircleQuestionMark, {}),
+    /* @__PURE__ */ jsx120("span", { class: "wide-only", children: "Help" })
   ] });
 }
 
 // src/shell/topbar.tsx
-import { jsx as jsx116, jsxs as jsxs103 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx121, jsxs as jsxs107 } from "./lib-preact-3d10af82.js";
 var THEMES = [
   ["system", "System theme", Monitor6],
   ["light", "Light theme", Sun],
@@ -11335,7 +11827,7 @@ var themeItems = () => THEMES.map(([value, label, icon]) => ({
 function RunningTasks() {
   const running = useTasks().data?.tasks.filter((task) => task.state === "running") ?? [];
   if (running.length === 0) return null;
-  return /* @__PURE__ */ jsxs103(
+  return /* @__PURE__ */ jsxs107(
     Menu,
     {
       label: `${running.length} running`,
@@ -11348,29 +11840,29 @@ function RunningTasks() {
         { label: "All tasks", icon: ListChecks5, onSelect: () => navigate("/tasks") }
       ],
       children: [
-        /* @__PURE__ */ jsx116(LoaderCircle3, { class: "spin toned tone-info" }),
+        /* @__PURE__ */ jsx121(LoaderCircle3, { class: "spin toned tone-info" }),
         running.length,
         " ",
-        /* @__PURE__ */ jsx116("span", { class: "wide-only", children: "running" })
+        /* @__PURE__ */ jsx121("span", { class: "wide-only", children: "running" })
       ]
     }
   );
 }
 function Topbar(props) {
-  return /* @__PURE__ */ jsxs103("header", { class: "topbar", children: [
-    /* @__PURE__ */ jsx116(Button, { class: "nav-toggle", variant: "ghost", icon: MenuIcon, label: "Open navigation", onClick: props.onNavigation }),
-    /* @__PURE__ */ jsxs103(Button, { class: "search-button", icon: Search2, onClick: props.onSearch, children: [
-      /* @__PURE__ */ jsx116("span", { class: "grow truncate", children: "Search or run a command" }),
-      /* @__PURE__ */ jsx116("kbd", { class: "wide-only", children: navigator.userAgent.includes("Mac") ? "\u2318 K" : "Ctrl K" })
+  return /* @__PURE__ */ jsxs107("header", { class: "topbar", children: [
+    /* @__PURE__ */ jsx121(Button, { class: "nav-toggle", variant: "ghost", icon: MenuIcon, label: "Open navigation", onClick: props.onNavigation }),
+    /* @__PURE__ */ jsxs107(Button, { class: "search-button", icon: Search2, onClick: props.onSearch, children: [
+      /* @__PURE__ */ jsx121("span", { class: "grow truncate", children: "Search or run a command" }),
+      /* @__PURE__ */ jsx121("kbd", { class: "wide-only", children: navigator.userAgent.includes("Mac") ? "\u2318 K" : "Ctrl K" })
     ] }),
-    /* @__PURE__ */ jsx116(RunningTasks, {}),
-    /* @__PURE__ */ jsx116(Help, {}),
-    /* @__PURE__ */ jsx116(Menu, { label: "Theme", class: "ghost icon-only", items: themeItems, children: isDark.value ? /* @__PURE__ */ jsx116(Moon, {}) : /* @__PURE__ */ jsx116(Sun, {}) })
+    /* @__PURE__ */ jsx121(RunningTasks, {}),
+    /* @__PURE__ */ jsx121(Help, {}),
+    /* @__PURE__ */ jsx121(Menu, { label: "Theme", class: "ghost icon-only", items: themeItems, children: isDark.value ? /* @__PURE__ */ jsx121(Moon, {}) : /* @__PURE__ */ jsx121(Sun, {}) })
   ] });
 }
 
 // src/shell/palette.tsx
-import { jsx as jsx117, jsxs as jsxs104 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx122, jsxs as jsxs108 } from "./lib-preact-3d10af82.js";
 var PER_GROUP = 8;
 var WITH_ACTIONS = 3;
 var ofActions = (actions2) => actions2.filter((action2) => action2.offered && !action2.blocked).map((action2) => ({
@@ -11421,11 +11913,11 @@ function useEntries(text) {
   ).sort((a, b) => Number(b.some(exact)) - Number(a.some(exact))).flat();
 }
 function Palette({ onClose }) {
-  const [text, setText] = useState24("");
-  const [wanted, setWanted] = useState24(0);
+  const [text, setText] = useState25("");
+  const [wanted, setWanted] = useState25(0);
   const entries2 = useEntries(text);
   const active = Math.min(wanted, entries2.length - 1);
-  useEffect20(() => document.getElementById(`palette-${active}`)?.scrollIntoView({ block: "nearest" }), [active]);
+  useEffect21(() => document.getElementById(`palette-${active}`)?.scrollIntoView({ block: "nearest" }), [active]);
   const choose = (entry) => {
     if (!entry) return;
     onClose();
@@ -11438,10 +11930,10 @@ function Palette({ onClose }) {
     else return;
     event.preventDefault();
   };
-  return /* @__PURE__ */ jsxs104(Modal, { label: "Command palette", class: "palette", light: true, onClose, children: [
-    /* @__PURE__ */ jsxs104("div", { class: "palette-input", children: [
-      /* @__PURE__ */ jsx117(Search3, { class: "muted" }),
-      /* @__PURE__ */ jsx117(
+  return /* @__PURE__ */ jsxs108(Modal, { label: "Command palette", class: "palette", light: true, onClose, children: [
+    /* @__PURE__ */ jsxs108("div", { class: "palette-input", children: [
+      /* @__PURE__ */ jsx122(Search3, { class: "muted" }),
+      /* @__PURE__ */ jsx122(
         "input",
         {
           type: "text",
@@ -11461,14 +11953,14 @@ function Palette({ onClose }) {
           }
         }
       ),
-      /* @__PURE__ */ jsx117("kbd", { children: "Esc" })
+      /* @__PURE__ */ jsx122("kbd", { children: "Esc" })
     ] }),
-    entries2.length === 0 && /* @__PURE__ */ jsxs104("p", { class: "empty muted", role: "status", children: [
+    entries2.length === 0 && /* @__PURE__ */ jsxs108("p", { class: "empty muted", role: "status", children: [
       "Nothing matches \u201C",
       text,
       "\u201D."
     ] }),
-    /* @__PURE__ */ jsx117(
+    /* @__PURE__ */ jsx122(
       "div",
       {
         id: "palette-results",
@@ -11476,9 +11968,9 @@ function Palette({ onClose }) {
         role: "listbox",
         "aria-label": "Results",
         hidden: entries2.length === 0,
-        children: entries2.map((entry, index) => /* @__PURE__ */ jsxs104(Fragment83, { children: [
-          entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx117("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
-          /* @__PURE__ */ jsxs104(
+        children: entries2.map((entry, index) => /* @__PURE__ */ jsxs108(Fragment86, { children: [
+          entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx122("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
+          /* @__PURE__ */ jsxs108(
             "div",
             {
               id: `palette-${index}`,
@@ -11487,9 +11979,9 @@ function Palette({ onClose }) {
               onPointerMove: () => setWanted(index),
               onClick: () => choose(entry),
               children: [
-                entry.icon && /* @__PURE__ */ jsx117(entry.icon, {}),
-                /* @__PURE__ */ jsx117("span", { class: "grow truncate", children: entry.label }),
-                /* @__PURE__ */ jsx117("span", { class: "muted mono truncate wide-only", children: entry.hint })
+                entry.icon && /* @__PURE__ */ jsx122(entry.icon, {}),
+                /* @__PURE__ */ jsx122("span", { class: "grow truncate", children: entry.label }),
+                /* @__PURE__ */ jsx122("span", { class: "muted mono truncate wide-only", children: entry.hint })
               ]
             }
           )
@@ -11500,52 +11992,52 @@ function Palette({ onClose }) {
 }
 
 // src/shell/shell.tsx
-import { Fragment as Fragment84, jsx as jsx118, jsxs as jsxs105 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment87, jsx as jsx123, jsxs as jsxs109 } from "./lib-preact-3d10af82.js";
 function Banner() {
   useLiveSession();
   if (!connected.value) {
-    return /* @__PURE__ */ jsx118(Notice, { tone: "warn", title: "This node does not answer", children: "You see the last known state. The page keeps trying to reconnect. Every other node serves the same UI." });
+    return /* @__PURE__ */ jsx123(Notice, { tone: "warn", title: "This node does not answer", children: "You see the last known state. The page keeps trying to reconnect. Every other node serves the same UI." });
   }
-  return readOnly.value ? /* @__PURE__ */ jsx118(Notice, { tone: "warn", title: "The cluster has no quorum", children: "You see what this node last knew. Nothing can be changed until most voters are back." }) : null;
+  return readOnly.value ? /* @__PURE__ */ jsx123(Notice, { tone: "warn", title: "The cluster has no quorum", children: "You see what this node last knew. Nothing can be changed until most voters are back." }) : null;
 }
 function Boundary({ children }) {
   const [error, reset] = useErrorBoundary((thrown) => reportError(thrown));
-  useEffect21(reset, [currentPath.value]);
-  if (!error) return /* @__PURE__ */ jsx118(Fragment84, { children });
-  return /* @__PURE__ */ jsx118(
+  useEffect22(reset, [currentPath.value]);
+  if (!error) return /* @__PURE__ */ jsx123(Fragment87, { children });
+  return /* @__PURE__ */ jsx123(
     Empty,
     {
       icon: Bug,
       tone: "danger",
       title: "This page failed",
-      action: /* @__PURE__ */ jsx118(Button, { onClick: () => location.reload(), children: "Reload" }),
+      action: /* @__PURE__ */ jsx123(Button, { onClick: () => location.reload(), children: "Reload" }),
       children: messageOf(error)
     }
   );
 }
 function currentScreen() {
-  const home = /* @__PURE__ */ jsx118(Button, { href: "/", children: "Go to the overview" });
+  const home = /* @__PURE__ */ jsx123(Button, { href: "/", children: "Go to the overview" });
   for (const route of ROUTES) {
     const params = match(route.path, currentPath.value);
     if (!params) continue;
     if (isAllowed(route)) return { content: route.render(params), bare: route.bare };
     return {
-      content: /* @__PURE__ */ jsxs105(Fragment84, { children: [
-        /* @__PURE__ */ jsx118(PageHeader, { title: "No access" }),
-        /* @__PURE__ */ jsx118(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
+      content: /* @__PURE__ */ jsxs109(Fragment87, { children: [
+        /* @__PURE__ */ jsx123(PageHeader, { title: "No access" }),
+        /* @__PURE__ */ jsx123(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
       ] })
     };
   }
   return {
-    content: /* @__PURE__ */ jsxs105(Fragment84, { children: [
-      /* @__PURE__ */ jsx118(PageHeader, { title: "Page not found" }),
-      /* @__PURE__ */ jsx118(Empty, { icon: Compass3, title: "There is nothing at this address", action: home })
+    content: /* @__PURE__ */ jsxs109(Fragment87, { children: [
+      /* @__PURE__ */ jsx123(PageHeader, { title: "Page not found" }),
+      /* @__PURE__ */ jsx123(Empty, { icon: Compass4, title: "There is nothing at this address", action: home })
     ] })
   };
 }
-var OpenDialog = () => /* @__PURE__ */ jsx118(Fragment84, { children: actionDialog.value });
+var OpenDialog = () => /* @__PURE__ */ jsx123(Fragment87, { children: actionDialog.value });
 function useShortcuts(openPalette) {
-  useEffect21(() => {
+  useEffect22(() => {
     const onKeyDown = (event) => {
       const within = (selector) => event.target instanceof Element && event.target.closest(selector);
       if (event.defaultPrevented || within("dialog, .xterm")) return;
@@ -11561,41 +12053,41 @@ function useShortcuts(openPalette) {
   }, []);
 }
 function Shell() {
-  const [overlay, setOverlay] = useState25();
+  const [overlay, setOverlay] = useState26();
   const main = useRef12(null);
   const close = () => setOverlay(void 0);
-  useEffect21(followNotices, []);
-  useEffect21(() => () => void (actionDialog.value = void 0), []);
-  useEffect21(close, [currentPath.value]);
+  useEffect22(followNotices, []);
+  useEffect22(() => () => void (actionDialog.value = void 0), []);
+  useEffect22(close, [currentPath.value]);
   useShortcuts(() => setOverlay("palette"));
   const { content, bare } = currentScreen();
-  return /* @__PURE__ */ jsxs105(Fragment84, { children: [
-    bare ? /* @__PURE__ */ jsxs105("main", { children: [
-      /* @__PURE__ */ jsx118(Banner, {}),
-      /* @__PURE__ */ jsx118(Boundary, { children: content })
-    ] }) : /* @__PURE__ */ jsxs105("div", { class: "shell", children: [
-      /* @__PURE__ */ jsx118(Button, { class: "skip", onClick: () => main.current?.focus(), children: "Skip to content" }),
-      /* @__PURE__ */ jsx118(Sidebar, {}),
-      /* @__PURE__ */ jsxs105("div", { children: [
-        /* @__PURE__ */ jsx118(Topbar, { onNavigation: () => setOverlay("navigation"), onSearch: () => setOverlay("palette") }),
-        /* @__PURE__ */ jsxs105("main", { ref: main, class: "page stack", tabIndex: -1, children: [
-          /* @__PURE__ */ jsx118(Banner, {}),
-          /* @__PURE__ */ jsx118(Boundary, { children: content })
+  return /* @__PURE__ */ jsxs109(Fragment87, { children: [
+    bare ? /* @__PURE__ */ jsxs109("main", { children: [
+      /* @__PURE__ */ jsx123(Banner, {}),
+      /* @__PURE__ */ jsx123(Boundary, { children: content })
+    ] }) : /* @__PURE__ */ jsxs109("div", { class: "shell", children: [
+      /* @__PURE__ */ jsx123(Button, { class: "skip", onClick: () => main.current?.focus(), children: "Skip to content" }),
+      /* @__PURE__ */ jsx123(Sidebar, {}),
+      /* @__PURE__ */ jsxs109("div", { children: [
+        /* @__PURE__ */ jsx123(Topbar, { onNavigation: () => setOverlay("navigation"), onSearch: () => setOverlay("palette") }),
+        /* @__PURE__ */ jsxs109("main", { ref: main, class: "page stack", tabIndex: -1, children: [
+          /* @__PURE__ */ jsx123(Banner, {}),
+          /* @__PURE__ */ jsx123(Boundary, { children: content })
         ] })
       ] })
     ] }),
-    overlay === "palette" && /* @__PURE__ */ jsx118(Palette, { onClose: close }),
-    overlay === "navigation" && /* @__PURE__ */ jsx118(Modal, { label: "Navigation", class: "drawer", light: true, onClose: close, children: /* @__PURE__ */ jsx118(Sidebar, {}) }),
-    /* @__PURE__ */ jsx118(OpenDialog, {}),
-    /* @__PURE__ */ jsx118(Toasts, {})
+    overlay === "palette" && /* @__PURE__ */ jsx123(Palette, { onClose: close }),
+    overlay === "navigation" && /* @__PURE__ */ jsx123(Modal, { label: "Navigation", class: "drawer", light: true, onClose: close, children: /* @__PURE__ */ jsx123(Sidebar, {}) }),
+    /* @__PURE__ */ jsx123(OpenDialog, {}),
+    /* @__PURE__ */ jsx123(Toasts, {})
   ] });
 }
 
 // src/main.tsx
-import { jsx as jsx119 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx124 } from "./lib-preact-3d10af82.js";
 var user = computed3(() => session.value?.user);
 function App() {
-  return user.value === void 0 ? /* @__PURE__ */ jsx119(Login, {}) : /* @__PURE__ */ jsx119(Shell, {}, user.value);
+  return user.value === void 0 ? /* @__PURE__ */ jsx124(Login, {}) : /* @__PURE__ */ jsx124(Shell, {}, user.value);
 }
 startRouter();
-render(/* @__PURE__ */ jsx119(App, {}), document.getElementById("app") ?? document.body);
+render(/* @__PURE__ */ jsx124(App, {}), document.getElementById("app") ?? document.body);
