@@ -468,6 +468,95 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/cluster/shutdown": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Show what a shutdown of the cluster would do
+         * @description Shows the nodes that would power off, and the order of the VMs.
+         */
+        get: operations["get_cluster_shutdown"];
+        put?: never;
+        /**
+         * Shut all guests down and power all nodes off
+         * @description Shuts all guests down and powers the nodes off. The VMs that ran start again at power-on. Returns a task of the
+         *     connected node, which cannot be cancelled.
+         */
+        post: operations["post_cluster_shutdown"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/cluster/update": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Show the running update of the nodes, or the last one
+         * @description Shows the running update, or the last one.
+         */
+        get: operations["get_cluster_update"];
+        put?: never;
+        /**
+         * Update the nodes' packages, one node at a time
+         * @description Starts to install the updates that the nodes' package lists offer now.
+         */
+        post: operations["post_cluster_update"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/cluster/update/cancel": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Cancel the running update
+         * @description Ends the running update. An installation or a reboot that has begun is completed.
+         */
+        post: operations["post_cluster_update_cancel"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/cluster/update/check": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * List pending updates and the VMs that would stop
+         * @description Lists each node's pending updates, the VMs that an update would stop, and what prevents one.
+         */
+        post: operations["post_cluster_update_check"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/cluster/upgrade": {
         parameters: {
             query?: never;
@@ -1377,7 +1466,7 @@ export interface paths {
         put?: never;
         /**
          * Create a pool on empty disks
-         * @description Creates a volume group on one empty disk of each node, then a replicated or lvm-thin pool in it. Nothing is written
+         * @description Creates a volume group or zpool on one empty disk of each node, then a replicated, lvm-thin or zfs pool in it. Nothing is written
          *     unless all disks are acceptable. After an interruption, repeat the same request.
          */
         post: operations["post_node_disks_create_pool"];
@@ -3659,6 +3748,12 @@ export interface components {
             /** @description LDAP and Active Directory: a login name; may be empty */
             user?: string;
         };
+        CheckUpdatesRequest: {
+            /** @description use the package lists as they are, without `apt-get update` */
+            no_refresh?: boolean;
+            /** @description if-needed, always or never; empty: if-needed. With never, no node is drained either. */
+            reboot?: string;
+        };
         /**
          * cluster.toml
          * @description Cluster-wide settings. Changes take effect immediately.
@@ -3870,6 +3965,16 @@ export interface components {
                 };
             };
         };
+        ClusterShutdownPlan: {
+            /** @description its name */
+            cluster: string;
+            nodes: string[];
+            stages: components["schemas"]["ClusterShutdownStage"][];
+        };
+        /** @description VMs that shut down together. */
+        ClusterShutdownStage: {
+            vms: string[];
+        };
         ClusterStatus: {
             /** Format: int64 */
             answered_by: number;
@@ -3899,6 +4004,32 @@ export interface components {
             term: number;
             /** @description the last one that this node knows of; absent: none yet */
             verification?: components["schemas"]["Verification"];
+        };
+        ClusterUpdate: {
+            /**
+             * Format: int64
+             * @description 0: it has not ended
+             */
+            ended_unix_ms: number;
+            /** @description why it failed, or who cancelled it */
+            error: string;
+            nodes: components["schemas"]["NodeUpdateProgress"][];
+            /** @description the reason code of that */
+            reason: string;
+            /** Format: int64 */
+            started_unix_ms: number;
+            /** @description none | running | done | failed | cancelled */
+            state: string;
+            user: string;
+            waiting_for: string;
+        };
+        ClusterUpdatePlan: {
+            /** @description those with work first, in the order of their turns */
+            nodes: components["schemas"]["NodeUpdates"][];
+            /** @description each prevents the start */
+            obstacles: string[];
+            vms: components["schemas"]["InterruptedVm"][];
+            warnings: string[];
         };
         CommitRequest: {
             changes?: components["schemas"]["FileChange"][];
@@ -4057,7 +4188,7 @@ export interface components {
         CreatePoolOnDisksRequest: {
             /** @description their IDs, at most one for each node */
             disks?: string[];
-            /** @description `vg` defaults to the pool's name, and `thin_pool` to data */
+            /** @description `vg` defaults to the pool's name, `thin_pool` to data, and `dataset` to NAME/holdfast */
             pool?: components["schemas"]["PoolInput"];
         };
         CreatePoolRequest: {
@@ -5133,6 +5264,14 @@ export interface components {
              */
             prefix: number;
         };
+        /** @description A running VM that cannot migrate live. */
+        InterruptedVm: {
+            cause: string;
+            /** @description stop: off while its node reboots | restart: started again on another node */
+            effect: string;
+            node: string;
+            vm: string;
+        };
         IssueClientRequest: {
             csr_pem?: string;
             name?: string;
@@ -5976,6 +6115,26 @@ export interface components {
             /** @description empty: unknown */
             version: string;
         };
+        NodeUpdateProgress: {
+            /** @description the update has drained it, and has not resumed it */
+            drained: boolean;
+            node: string;
+            rebooted: boolean;
+            /** @description waiting | download | drain | install | reboot | check | resume | sync | done */
+            step: string;
+        };
+        NodeUpdates: {
+            /** @description why its updates are unknown */
+            error: string;
+            /** @description it gets a turn */
+            included: boolean;
+            node: string;
+            packages: components["schemas"]["PendingPackage"][];
+            /** @description why it needs a reboot, now or after the installation; empty: it needs none */
+            reboot_reason: string;
+            /** @description its turn is expected to include a reboot */
+            reboots: boolean;
+        };
         /** @description Something has changed. Notices are coalesced: one can stand for several changes. */
         Notice: {
             /** @description all (read everything again) | vm | node | task | document | pool | network | ha | cluster */
@@ -6036,6 +6195,12 @@ export interface components {
             /** @description a TOML value; empty: the key will be removed */
             pending: string;
         };
+        PendingPackage: {
+            available: string;
+            /** @description empty: a new dependency */
+            installed: string;
+            name: string;
+        };
         /** @description A node as a place for a VM. */
         Place: {
             /**
@@ -6081,14 +6246,17 @@ export interface components {
             /** Format: int64 */
             capacity_bytes?: number;
             ceph_pool: string;
+            dataset: string;
             device: string;
+            domain: string;
             encrypt?: boolean;
             export: string;
             /** Format: int64 */
             free_bytes?: number;
+            fs_name: string;
             /** @description a user with only grants needs an operator grant on one of these tags; empty: any */
             grant_tags: string[];
-            /** @description local-dir | shared-dir | nfs | replicated | rbd | lvm | lvm-thin */
+            /** @description local-dir | shared-dir | nfs | smb | cephfs | replicated | rbd | lvm | lvm-thin | zfs */
             kind: string;
             /** Format: int64 */
             lun?: number;
@@ -6118,13 +6286,16 @@ export interface components {
             secret: string;
             /**
              * Format: byte
-             * @description Only to CreatePool, and never returned: the Ceph key or the CHAP password. It becomes the new secret that `secret` names
+             * @description Only to CreatePool, and never returned: the Ceph key, password or ZFS passphrase. It becomes the new secret that `secret` names
              *     (default: pool-NAME).
              */
             secret_value: string;
-            /** @description Of an nfs pool. */
+            /** @description Of an nfs pool; `server` also of an smb pool. */
             server: string;
+            /** @description Of smb and cephfs pools, which also use `monitors`, `user` and `secret`: the keys of `storage.toml` with the same names. */
+            share: string;
             space_warnings: string[];
+            subdir: string;
             target: string;
             /** @description Of a replicated pool: new disks are thin volumes. Absent in CreatePool: true from feature level 2. */
             thin?: boolean;
@@ -6149,14 +6320,17 @@ export interface components {
             /** Format: int64 */
             capacity_bytes?: number;
             ceph_pool?: string;
+            dataset?: string;
             device?: string;
+            domain?: string;
             encrypt?: boolean;
             export?: string;
             /** Format: int64 */
             free_bytes?: number;
+            fs_name?: string;
             /** @description a user with only grants needs an operator grant on one of these tags; empty: any */
             grant_tags?: string[];
-            /** @description local-dir | shared-dir | nfs | replicated | rbd | lvm | lvm-thin */
+            /** @description local-dir | shared-dir | nfs | smb | cephfs | replicated | rbd | lvm | lvm-thin | zfs */
             kind?: string;
             /** Format: int64 */
             lun?: number;
@@ -6186,13 +6360,16 @@ export interface components {
             secret?: string;
             /**
              * Format: byte
-             * @description Only to CreatePool, and never returned: the Ceph key or the CHAP password. It becomes the new secret that `secret` names
+             * @description Only to CreatePool, and never returned: the Ceph key, password or ZFS passphrase. It becomes the new secret that `secret` names
              *     (default: pool-NAME).
              */
             secret_value?: string;
-            /** @description Of an nfs pool. */
+            /** @description Of an nfs pool; `server` also of an smb pool. */
             server?: string;
+            /** @description Of smb and cephfs pools, which also use `monitors`, `user` and `secret`: the keys of `storage.toml` with the same names. */
+            share?: string;
             space_warnings?: string[];
+            subdir?: string;
             target?: string;
             /** @description Of a replicated pool: new disks are thin volumes. Absent in CreatePool: true from feature level 2. */
             thin?: boolean;
@@ -6852,6 +7029,21 @@ export interface components {
             /** @description its name, unique for the VM */
             snapshot?: string;
         };
+        StartClusterShutdownRequest: {
+            /** @description the cluster's name, as a confirmation */
+            cluster?: string;
+            /**
+             * Format: int64
+             * @description until the nodes begin to power off: 10 s to 1 h; absent: 5 min
+             */
+            limit_ms?: number;
+        };
+        StartClusterUpdateRequest: {
+            /** @description as in the check */
+            reboot?: string;
+            /** @description the VMs that may be stopped; it must name all that the check lists */
+            stop_vms?: string[];
+        };
         StartCommandRequest: {
             /** @description the program and its arguments, 16 KiB at most */
             command?: string[];
@@ -6871,22 +7063,28 @@ export interface components {
                 [key: string]: {
                     /** @description The pool in the Ceph cluster. Required for kind `rbd`. Constraint: at most 48 letters, digits, `_`, `.` and `-`, not starting with `.` or `-`. Default: none. */
                     ceph_pool?: string;
+                    /** @description The ZFS dataset that holds the disks, such as `tank/holdfast`. Each node needs its parent, and creates the dataset itself. Required for kind `zfs`. Constraint: ZPOOL/NAME, in at most 100 letters, digits and `_.-:/`, starting with a letter. Default: none. */
+                    dataset?: string;
                     /** @description The LUN of an `lvm` pool, if you connect it yourself. The path must lead to the same LUN on every node, as those in /dev/disk/by-id do. Constraint: a path under /dev. Default: none. */
                     device?: string;
+                    /** @description The domain or workgroup of an `smb` pool's `user`. Constraint: letters, digits and `_.-:@`, starting with a letter or digit. Default: none. */
+                    domain?: string;
                     /** @description Whether a `replicated` pool replicates through WireGuard. With `false`, anyone on the network can read and alter the traffic. Default: true. */
                     encrypt?: boolean;
                     /** @description Directory that the NFS server exports. Required for kind `nfs`. Constraint: an absolute path without `..`. Default: none. */
                     export?: string;
+                    /** @description The Ceph file system of a `cephfs` pool. Constraint: at most 48 letters, digits, `_`, `.` and `-`, not starting with `.` or `-`. Default: Ceph's default file system. */
+                    fs_name?: string;
                     /** @description Limits the pool to users who have an operator grant on one of these tags. Operators of the whole cluster can always use it, and VMs keep the disks that they have. Constraint: at most 256 tags of 1 to 64 letters, digits and _-+.. Default: open to all grants. */
                     grant_tags?: string[];
                     /**
-                     * @description Pool type. `local-dir`: a separate directory on each node. `shared-dir`: one directory that you mount on all nodes (NFS or a cluster file system). `nfs`: shared like `shared-dir`, but every node mounts `export` from `server` at `path` automatically. `replicated`: each disk has two synchronous copies on the nodes' own disks. `rbd`: a pool of an existing Ceph cluster. `lvm`: a volume group on a LUN that all nodes reach. `lvm-thin`: an LVM thin pool on each node. All but `local-dir` and `lvm-thin` are shared. HA and automatic migration require all of a VM's files to be in shared pools. Other VMs can only be migrated manually, together with their disks.
+                     * @description Pool type. `local-dir`: a separate directory on each node. `shared-dir`: one directory that you mount on all nodes (NFS or a cluster file system). `nfs`: shared like `shared-dir`, but every node mounts `export` from `server` at `path` automatically. `smb` and `cephfs`: the same for an SMB share or a Ceph file system; HA VMs can only read them. `replicated`: each disk has two synchronous copies on the nodes' own disks. `rbd`: a pool of an existing Ceph cluster. `lvm`: a volume group on a LUN that all nodes reach. `lvm-thin`: an LVM thin pool on each node. `zfs`: a ZFS dataset on each node. All but `local-dir`, `lvm-thin` and `zfs` are shared. HA and automatic migration require all of a VM's files to be in shared pools. Other VMs can only be migrated manually, together with their disks.
                      * @enum {string}
                      */
-                    kind: "local-dir" | "shared-dir" | "nfs" | "replicated" | "rbd" | "lvm" | "lvm-thin";
+                    kind: "local-dir" | "shared-dir" | "nfs" | "smb" | "cephfs" | "replicated" | "rbd" | "lvm" | "lvm-thin" | "zfs";
                     /** @description The number of the LUN in `target`. Required with `portal`. Constraint: 0 to 16383. Default: none. */
                     lun?: number;
-                    /** @description Ceph monitors. Required for kind `rbd`. Constraint: 1 to 16 host names or IP addresses, each with an optional port. Default: none. */
+                    /** @description Ceph monitors. Required for kinds `rbd` and `cephfs`. Constraint: 1 to 16 host names or IP addresses, each with an optional port. Default: none. */
                     monitors?: string[];
                     /** @description The network that a `replicated` pool replicates over. Each node needs an address in it. Constraint: a network such as 10.0.1.0/24. Default: the nodes' cluster addresses. */
                     network?: string;
@@ -6899,7 +7097,7 @@ export interface components {
                     nodes?: string[];
                     /** @description The most space that the pool may promise to disks, in percent of its capacity. A new or larger disk beyond it is refused. `100` allows no overcommit. Constraint: 10 to 100000. Default: no limit, and a warning above 100. */
                     overcommit_limit?: number;
-                    /** @description Directory of the pool. The path is the same on every node. For `replicated`, `rbd`, `lvm` and `lvm-thin` it is on each node's own disk, and holds imported images and saved memory. A `replicated` pool without `vg` also keeps its disks there. Constraint: an absolute path without `..`. */
+                    /** @description Directory of the pool. The path is the same on every node. For `replicated`, `rbd`, `lvm`, `lvm-thin` and `zfs` it is on each node's own disk, and holds imported images and saved memory. A `replicated` pool without `vg` also keeps its disks there. Constraint: an absolute path without `..`. */
                     path: string;
                     /** @description The iSCSI portal of an `lvm` pool, instead of `device`. Every node logs in automatically. Constraint: a host name or an IP address, with an optional port. Default: none. */
                     portal?: string;
@@ -6907,17 +7105,21 @@ export interface components {
                     replace_after?: string;
                     /** @description Bytes per second that each node of a `replicated` pool spends on repairs and moves, at most. Constraint: 1MiB to 4GiB. Default: 100MiB. */
                     resync_rate?: string | number;
-                    /** @description The cluster secret that holds the Ceph key or the CHAP password of `user`. Default: no authentication. */
+                    /** @description The cluster secret that holds the Ceph key or the password of `user`. Required for kind `smb`. For `zfs`, the passphrase that encrypts the dataset; it cannot be added later. Default: no authentication. */
                     secret?: string;
-                    /** @description NFS server. Required for kind `nfs`. Constraint: a host name or an IP address, without a port. Default: none. */
+                    /** @description NFS or SMB server. Required for kinds `nfs` and `smb`. Constraint: a host name or an IP address, without a port. Default: none. */
                     server?: string;
+                    /** @description Name of the SMB share. Required for kind `smb`. Constraint: 1 to 80 characters that Windows allows in a file name. Default: none. */
+                    share?: string;
+                    /** @description For `smb` and `cephfs`, an existing directory in the share or file system. Constraint: an absolute path without `..` or backslashes. Default: /. */
+                    subdir?: string;
                     /** @description The iSCSI target. Required with `portal`. Constraint: an iSCSI name such as iqn.2026-01.com.example:vms. Default: none. */
                     target?: string;
                     /** @description Whether a `replicated` pool keeps new disks in a thin pool, which gives instant snapshots and linked clones. `storage create` sets it, and `storage convert` converts existing disks. Default: false. */
                     thin?: boolean;
                     /** @description The thin pool in `vg`, on each node. Required for kind `lvm-thin`. Constraint: at most 48 letters, digits, `_`, `.` and `-`, not starting with `.` or `-`. Default: none. */
                     thin_pool?: string;
-                    /** @description For `rbd`, the Ceph user without `client.`. For `lvm`, the iSCSI CHAP user. Constraint: letters, digits and `_.-:@`, starting with a letter or digit. Default: admin for `rbd`, none for `lvm`. */
+                    /** @description For `rbd` and `cephfs`, the Ceph user without `client.`. For `lvm`, the iSCSI CHAP user. Required for kind `smb`. Constraint: letters, digits and `_.-:@`, starting with a letter or digit. Default: admin for Ceph, none for `lvm`. */
                     user?: string;
                     /** @description How often a `replicated` pool compares the copies of each disk. `0s`: never. Constraint: 0s, or 1min to 3650d. Default: 30d. */
                     verify_every?: string;
@@ -8149,8 +8351,13 @@ export type Change = components['schemas']['Change'];
 export type CheckBackupRepoRequest = components['schemas']['CheckBackupRepoRequest'];
 export type CheckNodeResponse = components['schemas']['CheckNodeResponse'];
 export type CheckRealmRequest = components['schemas']['CheckRealmRequest'];
+export type CheckUpdatesRequest = components['schemas']['CheckUpdatesRequest'];
 export type ClusterDocument = components['schemas']['ClusterDocument'];
+export type ClusterShutdownPlan = components['schemas']['ClusterShutdownPlan'];
+export type ClusterShutdownStage = components['schemas']['ClusterShutdownStage'];
 export type ClusterStatus = components['schemas']['ClusterStatus'];
+export type ClusterUpdate = components['schemas']['ClusterUpdate'];
+export type ClusterUpdatePlan = components['schemas']['ClusterUpdatePlan'];
 export type CommitRequest = components['schemas']['CommitRequest'];
 export type CommitResponse = components['schemas']['CommitResponse'];
 export type Compare = components['schemas']['Compare'];
@@ -8253,6 +8460,7 @@ export type ImageImportResponse = components['schemas']['ImageImportResponse'];
 export type ImageSource = components['schemas']['ImageSource'];
 export type ImportedSetting = components['schemas']['ImportedSetting'];
 export type InterfaceAddress = components['schemas']['InterfaceAddress'];
+export type InterruptedVm = components['schemas']['InterruptedVm'];
 export type IssueClientRequest = components['schemas']['IssueClientRequest'];
 export type IssueClientResponse = components['schemas']['IssueClientResponse'];
 export type KeyValue = components['schemas']['KeyValue'];
@@ -8311,12 +8519,15 @@ export type NodeFirewallDocument = components['schemas']['NodeFirewallDocument']
 export type NodeLink = components['schemas']['NodeLink'];
 export type NodeMeasurement = components['schemas']['NodeMeasurement'];
 export type NodeRelease = components['schemas']['NodeRelease'];
+export type NodeUpdateProgress = components['schemas']['NodeUpdateProgress'];
+export type NodeUpdates = components['schemas']['NodeUpdates'];
 export type Notice = components['schemas']['Notice'];
 export type NotificationDelivery = components['schemas']['NotificationDelivery'];
 export type NotificationTarget = components['schemas']['NotificationTarget'];
 export type OnTimeout = components['schemas']['OnTimeout'];
 export type PartialList = components['schemas']['PartialList'];
 export type PendingChange = components['schemas']['PendingChange'];
+export type PendingPackage = components['schemas']['PendingPackage'];
 export type Place = components['schemas']['Place'];
 export type Pool = components['schemas']['Pool'];
 export type PoolFile = components['schemas']['PoolFile'];
@@ -8374,6 +8585,8 @@ export type SimulateRequest = components['schemas']['SimulateRequest'];
 export type SmartStatus = components['schemas']['SmartStatus'];
 export type SnapshotDisk = components['schemas']['SnapshotDisk'];
 export type SnapshotRequest = components['schemas']['SnapshotRequest'];
+export type StartClusterShutdownRequest = components['schemas']['StartClusterShutdownRequest'];
+export type StartClusterUpdateRequest = components['schemas']['StartClusterUpdateRequest'];
 export type StartCommandRequest = components['schemas']['StartCommandRequest'];
 export type StorageDocument = components['schemas']['StorageDocument'];
 export type Task = components['schemas']['Task'];
@@ -9120,6 +9333,152 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Measurements"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    get_cluster_shutdown: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ClusterShutdownPlan"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_cluster_shutdown: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["StartClusterShutdownRequest"];
+            };
+        };
+        responses: {
+            /** @description A task has started. */
+            202: {
+                headers: {
+                    /** @description The path of the task. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskRef"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    get_cluster_update: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ClusterUpdate"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_cluster_update: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["StartClusterUpdateRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ClusterUpdate"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_cluster_update_cancel: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ClusterUpdate"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_cluster_update_check: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["CheckUpdatesRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ClusterUpdatePlan"];
                 };
             };
             "4XX": components["responses"]["Problem"];
