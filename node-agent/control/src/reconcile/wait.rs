@@ -29,17 +29,25 @@ pub(super) enum NotLaunched {
     NoLocks { image: String, source: std::io::Error },
 }
 
+impl LaunchError {
+    /// Whether a pool or volume is slow, busy or away, so that a later try may succeed.
+    #[must_use]
+    pub fn waits_for_storage(&self) -> bool {
+        match self {
+            Self::Hangs(_) => true,
+            Self::Resolve(ResolveError::Storage(error)) => is_away(error),
+            _ => false,
+        }
+    }
+}
+
 /// What such a start waits for.
 pub(super) fn of_launch(error: &NotLaunched) -> Option<WaitCause> {
     match error {
         NotLaunched::NoKvm(_) => Some(WaitCause::Kvm),
         NotLaunched::Locked { .. } => Some(WaitCause::Lock),
-        NotLaunched::NoLocks { .. } | NotLaunched::Launch(LaunchError::Hangs(_)) => {
-            Some(WaitCause::Storage)
-        }
-        NotLaunched::Launch(LaunchError::Resolve(ResolveError::Storage(error))) => {
-            is_away(error).then_some(WaitCause::Storage)
-        }
+        NotLaunched::NoLocks { .. } => Some(WaitCause::Storage),
+        NotLaunched::Launch(error) if error.waits_for_storage() => Some(WaitCause::Storage),
         NotLaunched::Launch(LaunchError::Record(RecordError::Malformed { key, .. })) => {
             match key.as_str() {
                 keys::STORAGE_DOCUMENT => Some(WaitCause::Storage),

@@ -391,7 +391,9 @@ async fn follow(hot_plug: &HotPlug, mut refits: Vec<Refit>) -> Vec<String> {
             let change = Stage::Committed { more_memory };
             if let Err(why) = refit_at(&hot_plug, refit.owner, vm, change).await {
                 tracing::warn!(%vm, %why, "the VM does not match its document yet");
-                pending.push(if refit.exchange.gives() || refit.exchange.limits() {
+                pending.push(if super::hot_plug::slow::waits_for_storage(&why) {
+                    format!("VM `{vm}` gets the change when its storage is ready: {why}")
+                } else if refit.exchange.gives() || refit.exchange.limits() {
                     format!("VM `{vm}` gets the change at its next start: {why}")
                 } else if more_memory {
                     format!("VM `{vm}` does not have all of its memory yet: {why}")

@@ -10,6 +10,7 @@
 //! less than its document says, until it is started anew. But memory it is given again: see `crate::reconcile::memory`.
 
 mod memory;
+pub(crate) mod slow;
 
 use cluster::{Consistency, Txn};
 use proto::record::{Phase, Placement};
@@ -257,6 +258,9 @@ pub async fn refit(hot_plug: &HotPlug, vm: &Name, change: Stage<'_>) -> Result<(
         Stage::Committed { more_memory } => {
             let let_go = hot_plug.reconciler.release_lease(vm).await;
             let given = give(hot_plug, &has).await;
+            if given.as_ref().is_err_and(slow::waits_for_storage) {
+                tokio::spawn(slow::give_later(hot_plug.clone(), vm.clone()));
+            }
             let has_memory = if more_memory {
                 memory::give(&hot_plug.store, &hot_plug.supervisor, vm).await
             } else {
@@ -342,7 +346,13 @@ async fn give(hot_plug: &HotPlug, has: &Launch) -> Result<(), Failure> {
             return Ok(());
         }
         let wanted = hot_plug.reconciler.make_launch(vm, &placement.value).await;
-        let wanted = wanted.map_err(|error| Failure::new(Reason::FailedPrecondition, error))?;
+        let wanted = wanted.map_err(|error| {
+            if error.waits_for_storage() {
+                Failure::new(Reason::StorageUnavailable, error)
+            } else {
+                Failure::new(Reason::FailedPrecondition, error)
+            }
+        })?;
         let (launch, names) = with_more(has, &wanted);
         let mut noted = placement.value;
         noted.note(stamped(&format!("hot-plugging {}", names.join(", "))));
