@@ -120,12 +120,18 @@ fn second_disk(vm: &Vm) -> String {
 
 /// Imports a second disk and gives it to the running VM. Returns its content.
 pub(super) fn hot_plug(site: &Site, vm: &Vm) -> anyhow::Result<Vec<u8>> {
+    let content = add_second_disk(site, vm)?;
+    wait_second_disk(site, vm, Some(&content))?;
+    Ok(content)
+}
+
+/// The same, without waiting for the guest, which may be paused.
+pub(super) fn add_second_disk(site: &Site, vm: &Vm) -> anyhow::Result<Vec<u8>> {
     let (content, name, pool) = (guest_lvm_image(site)?, second_disk(vm), vm.pool.name());
     let import = ["image", "import", "/shared/guest-lvm.raw", "--kind", "disk", "--pool", pool];
     site.lab.ctl(1, &[&import[..], &["--name", name.as_str()]].concat())?;
     let disk = format!("disks[+].image={pool}/{name}");
     site.lab.ctl(1, &["vm", "set", vm.name(), &disk, "--timeout", "2m"])?;
-    wait_second_disk(site, vm, Some(&content))?;
     Ok(content)
 }
 
@@ -137,7 +143,11 @@ pub(super) fn unplug(site: &Site, vm: &Vm) -> anyhow::Result<()> {
 }
 
 /// Waits until the guest reads exactly this from its second disk, and can write to it.
-fn wait_second_disk(site: &Site, vm: &Vm, content: Option<&Vec<u8>>) -> anyhow::Result<()> {
+pub(super) fn wait_second_disk(
+    site: &Site,
+    vm: &Vm,
+    content: Option<&Vec<u8>>,
+) -> anyhow::Result<()> {
     let wanted = content.map(|bytes| (bytes.len() as u64, crc32fast::hash(bytes), String::new()));
     let mut seen = None;
     let waited = wait_until(LIMIT, "the guest sees the second disk as it is", || {
