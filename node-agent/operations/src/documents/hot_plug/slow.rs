@@ -1,15 +1,20 @@
 //! Hot-plugs whose storage is not ready in time. A block pool copies an imported image to a volume at
 //! its first use, which takes minutes for a large one.
 
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use proto::{Name, Reason};
+use proto::{Name, NodeId, Reason};
 
 use super::{HotPlug, give};
 use crate::failure::Failure;
 
 /// Between two tries, in which the VM is free for other operations.
-const PAUSE: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_secs(30);
+
+/// The VMs that are being retried. A try takes the VM's job, so several loops would leave it no gap.
+static WAITING: Mutex<BTreeSet<(NodeId, Name)>> = Mutex::new(BTreeSet::new());
 
 /// Whether a later try may succeed by itself.
 pub(crate) fn waits_for_storage(failure: &Failure) -> bool {
@@ -19,6 +24,11 @@ pub(crate) fn waits_for_storage(failure: &Failure) -> bool {
 /// Gives the VM what its document has more, once the storage is ready. Ends when the VM has left this
 /// node, or its document no longer has those devices.
 pub(super) async fn give_later(hot_plug: HotPlug, vm: Name) {
+    let key = (hot_plug.node_id, vm.clone());
+    let waiting = || WAITING.lock().unwrap_or_else(PoisonError::into_inner);
+    if !waiting().insert(key.clone()) {
+        return;
+    }
     let given = retry(PAUSE, || async {
         let _job = hot_plug.jobs.begin(&vm).await;
         let has = hot_plug.supervisor.launch_of(&vm).await?;
@@ -27,6 +37,7 @@ pub(super) async fn give_later(hot_plug: HotPlug, vm: Name) {
     if let Err(failure) = given.await {
         tracing::warn!(%vm, "hot-plug failed; the change takes effect at the next start: {failure}");
     }
+    waiting().remove(&key);
 }
 
 async fn retry<F: Future<Output = Result<(), Failure>>>(
@@ -37,6 +48,11 @@ async fn retry<F: Future<Output = Result<(), Failure>>>(
         tokio::time::sleep(pause).await;
         match attempt().await {
             Err(failure) if waits_for_storage(&failure) => {}
+            Err(failure)
+                if matches!(
+                    failure.reason(),
+                    Reason::NoQuorum | Reason::LeaderChanging | Reason::OutcomeUnknown
+                ) => {}
             outcome => return outcome,
         }
     }
@@ -49,7 +65,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_a_wait_for_storage_is_retried() {
+    async fn a_wait_for_storage_is_retried_and_a_refusal_is_not() {
         for last in [None, Some(Reason::WrongState)] {
             let tries = Cell::new(0);
             let outcome = retry(Duration::ZERO, || {
