@@ -14,3 +14,4 @@ pub mod reserve;
 pub mod systemd;
 pub mod telemetry;
 pub mod watchdog;
+pub mod zfs_cache;

@@ -8,6 +8,7 @@ use proto::documents::PoolSpec;
 use super::{Finding, LocalNode};
 use crate::config::Config;
 use crate::failure::Failure;
+use crate::host::zfs_cache::ZfsCache;
 use crate::storage::block::{Program, load_module};
 use crate::storage::zfs::{INSTALL, PACKAGE, health, zpool_of};
 
@@ -52,24 +53,37 @@ fn unbuilt_module() -> Option<Finding> {
 
 /// Nothing unless ZFS is loaded.
 pub(super) async fn cache(config: &Config, node: &LocalNode) -> Result<Option<Finding>, Failure> {
-    let Ok(statistics) = fs::read_to_string("/proc/spl/kstat/zfs/arcstats") else {
-        return Ok(None);
-    };
+    let Some(cache) = ZfsCache::read() else { return Ok(None) };
     let added = node.store.node_document(&node.name, Consistency::Stale).await?.reserved_memory;
-    Ok(compare(&statistics, crate::host::reserve::bytes(config), added.map_or(0, |size| size.0)))
+    let own_bytes = crate::host::reserve::bytes(config);
+    Ok(Some(compare(node.name.as_str(), cache, own_bytes, added.map_or(0, |size| size.0))))
 }
 
 /// The ARC shrinks too slowly for a VM that starts or fills its memory, so VMs must not be promised its share.
-fn compare(statistics: &str, own_bytes: u64, added_bytes: u64) -> Option<Finding> {
-    let line = statistics.lines().find(|line| line.starts_with("c_max "))?;
-    let limit_bytes: u64 = line.split_whitespace().next_back()?.parse().ok()?;
-    let (limit_mib, kept_mib) = (limit_bytes >> 20, own_bytes.saturating_add(added_bytes) >> 20);
-    let found = format!("the ARC may take {limit_mib} MiB, and the host keeps {kept_mib} MiB");
-    if limit_mib < kept_mib {
-        return Some(Finding::ok(found));
+fn compare(node: &str, cache: ZfsCache, own_bytes: u64, added_bytes: u64) -> Finding {
+    let (max_mib, kept_mib) = (cache.max_bytes >> 20, own_bytes.saturating_add(added_bytes) >> 20);
+    let found = format!("the ARC may take {max_mib} MiB, and the host keeps {kept_mib} MiB");
+    if max_mib <= kept_mib {
+        return Finding::ok(found);
     }
-    let remedy = "lower the module parameter `zfs_arc_max`, and add that much to the node's `reserved_memory`";
-    Some(Finding::warning(found, remedy))
+    // The minimum is 1/32 of the memory by default, and ZFS ignores a new limit that is not above
+    // it. A limit of up to a quarter of the memory is no default, so the operator chose it.
+    let min_mib = cache.min_bytes.div_ceil(1 << 20);
+    let limit_mib = if max_mib <= 8 * min_mib { max_mib } else { 2 * min_mib };
+    let mut steps = Vec::new();
+    if limit_mib < max_mib {
+        let bytes = limit_mib << 20;
+        steps.push(format!(
+            "write {bytes} to /sys/module/zfs/parameters/zfs_arc_max, and \
+             `options zfs zfs_arc_max={bytes}` to /etc/modprobe.d/zfs.conf"
+        ));
+    }
+    if limit_mib > added_bytes >> 20 {
+        steps.push(format!(
+            "run `clusterctl config set nodes/{node} reserved_memory={limit_mib}MiB`"
+        ));
+    }
+    Finding::warning(found, steps.join("; "))
 }
 
 #[cfg(test)]
@@ -79,9 +93,16 @@ mod tests {
 
     #[test]
     fn the_cache_must_fit_into_the_hosts_reserve() {
-        let statistics = "name     type data\nc_min    4    33554432\nc_max    4    4294967296\n";
-        let level = |added_bytes| compare(statistics, 1 << 30, added_bytes).unwrap().level;
-        assert_eq!([level(0), level(4 << 30)], [Level::Warning, Level::Ok]);
-        assert_eq!(compare("", 0, 0), None);
+        let check = |max_gib: u64, added_gib: u64| {
+            let cache = ZfsCache { size_bytes: 0, min_bytes: 2 << 30, max_bytes: max_gib << 30 };
+            compare("n1", cache, 1 << 30, added_gib << 30)
+        };
+        let default = check(63, 0);
+        assert_eq!([default.level, check(4, 4).level], [Level::Warning, Level::Ok]);
+        assert!(default.remedy.contains("zfs_arc_max=4294967296"));
+        assert!(default.remedy.contains("reserved_memory=4096MiB"));
+        assert!(!check(63, 6).remedy.contains("reserved_memory"));
+        let reserve = "run `clusterctl config set nodes/n1 reserved_memory=8192MiB`";
+        assert_eq!(check(8, 0).remedy, reserve);
     }
 }

@@ -25,6 +25,7 @@ use super::program::NoProgram;
 use super::{Entry, Files, Launch, Live, StateFile, Supervisor, VmError, cgroup, client};
 use crate::host::clock;
 use crate::host::hardware::overcommitted;
+use crate::host::zfs_cache::ZfsCache;
 use crate::network::NetworkError;
 
 /// User ids are spread over this many from `uid_base` on.
@@ -341,6 +342,7 @@ impl Supervisor {
     }
 
     /// Whether a second copy of a running VM's memory fits into what is free, without overcommit.
+    /// ZFS's cache does not count: the copy may fill its memory faster than the cache shrinks.
     pub fn check_room_for_copy(&self, launch: &Launch) -> Result<(), StartError> {
         let starting: u64 = self.vms().values().map(Entry::starting_bytes).sum();
         let available_bytes = HostMemory::read().available_bytes.saturating_sub(starting);
@@ -364,7 +366,8 @@ impl Supervisor {
         let starting: u64 = vms.values().map(Entry::starting_bytes).sum();
         let reserve = self.shared.config.reserve_memory_bytes;
         let percent = self.shared.overcommit.load(Ordering::Acquire);
-        let available_bytes = HostMemory::read().left(reserve, promised, starting, percent);
+        let memory = HostMemory::read().with_cache(ZfsCache::read());
+        let available_bytes = memory.left(reserve, promised, starting, percent);
         let needed_bytes = self.ordinary_bytes(launch);
         if needed_bytes > available_bytes {
             return Err(StartError::Memory { name, needed_bytes, available_bytes });
@@ -563,6 +566,13 @@ impl HostMemory {
         }
     }
 
+    /// Counts what ZFS's cache can free. Otherwise a cache that has grown into unused memory would
+    /// refuse every start, and nothing would make it shrink.
+    fn with_cache(self, cache: Option<ZfsCache>) -> Self {
+        let reclaimable_bytes = cache.map_or(0, ZfsCache::reclaimable_bytes);
+        Self { available_bytes: self.available_bytes.saturating_add(reclaimable_bytes), ..self }
+    }
+
     /// What a further VM may take: by what was promised to the others (a guest uses its memory
     /// late), and by what is free now. Overcommit, in `percent`, scales both.
     fn left(self, reserve: u64, promised: u64, starting: u64, percent: u32) -> u64 {
@@ -587,6 +597,15 @@ mod tests {
         assert_eq!(memory.left(200 * 1024, 900 * 1024, 0, 150), 300 * 1024);
         assert_eq!(memory.left(0, 0, 0, 150), 900 * 1024);
         assert_eq!(HostMemory::parse("").left(0, 0, 0, 100), u64::MAX);
+    }
+
+    #[test]
+    fn a_grown_zfs_cache_counts_as_free_but_promises_still_hold() {
+        let cache = ZfsCache { size_bytes: 800, min_bytes: 100, max_bytes: 900 };
+        let memory = HostMemory { total_bytes: 1000, available_bytes: 50 };
+        assert_eq!(memory.with_cache(None).left(0, 0, 0, 100), 50);
+        assert_eq!(memory.with_cache(Some(cache)).left(0, 0, 0, 100), 750);
+        assert_eq!(memory.with_cache(Some(cache)).left(200, 500, 0, 100), 300);
     }
 
     #[test]
