@@ -50,4 +50,5 @@ def test_a_mirror_boots_with_either_disk_gone(node, mirror, remaining, firmware)
     node.until("clusterctl cluster status", "mirror")
     assert node.ssh("cat /var/lib/holdfast/pools/marker") == "kept\n"
     assert node.ssh("cat /proc/mdstat").count(["[U_]", "[_U]"][remaining]) == 2
+    node.until("clusterctl ha status", r"RAID array md\d+ of node \S+ is degraded")
     assert node.has_secure_boot() == (firmware == "uefi")

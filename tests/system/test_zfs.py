@@ -115,6 +115,12 @@ def test_a_zfs_pool_uses_only_its_own_dataset_and_unlocks_it(cluster):
     assert (tools / "changes").read_text().splitlines() == [
         "zpool create hfnew", "zfs create hfnew/holdfast", "zfs create hfold/plain"]
 
+    def is_reported():
+        return "zpool `hfnew` of node n1 is degraded" in str(cluster.admin.get("/api/v1/ha").json()["degraded"])
+    wait("the zpool is reported", is_reported)
+    (tools / "health").write_text("ONLINE\n")
+    wait("the report ends", lambda: not is_reported())
+
 
 @pytest.mark.full
 def test_the_ui_offers_zfs_with_a_passphrase(ui):

@@ -425,6 +425,7 @@ impl Agent {
         self.background(monitoring::events::relay(node.clone(), self.monitor.clone()));
         self.background(notify::run(node.clone(), self.outbox.clone()));
         self.background(health::smart::follow(node.clone()));
+        self.background(health::raid::follow(node.clone()));
         if node.config.node.witness {
             self.background(witness::stay_small(node.clone()));
         } else {

@@ -9,6 +9,7 @@ mod heat;
 mod machine;
 pub mod pool_space;
 mod pools;
+pub mod raid;
 mod sensors;
 pub mod smart;
 mod uplinks;

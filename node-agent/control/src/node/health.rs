@@ -46,6 +46,8 @@ pub struct Health {
     pub links: tokio::sync::watch::Sender<Vec<NodeLink>>,
     /// The physical disks, with their last SMART status.
     pub disks: tokio::sync::watch::Sender<Vec<NodeDisk>>,
+    /// A line for each degraded md array or zpool.
+    pub(crate) raid_warnings: tokio::sync::watch::Sender<Vec<String>>,
     /// The file system of the data directory is full.
     pub(crate) disk_full: AtomicBool,
     /// Pools that are nearly full or overcommitted, keyed as in `NodeReport`.
@@ -64,7 +66,8 @@ impl Health {
         *self.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A line for each physical disk that is failing or worn. `node` is this node's name.
+    /// A line for each physical disk that is failing or worn, and each degraded array. `node` is
+    /// this node's name.
     pub(super) fn disk_warnings(&self, node: &Name) -> Vec<String> {
         let warning = |disk: &NodeDisk| {
             let smart = disk.smart.as_ref()?;
@@ -76,7 +79,8 @@ impl Health {
                 format!("disk {name} ({id}) of node {node} is {health}: {finding}; replace it")
             })
         };
-        self.disks.borrow().iter().filter_map(warning).collect()
+        let arrays = self.raid_warnings.borrow().clone();
+        self.disks.borrow().iter().filter_map(warning).chain(arrays).collect()
     }
 
     /// What was found last.

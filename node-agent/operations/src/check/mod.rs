@@ -16,6 +16,7 @@ mod mounts;
 mod networks;
 mod peers;
 mod pools;
+mod raid;
 mod zfs;
 
 use std::sync::Arc;
@@ -134,6 +135,7 @@ pub async fn run(
         applied = node.supervisor.networks().refresh().await;
         report.add("firewall", networks::firewall(&applied));
     }
+    report.add("raid", raid::check(config));
     if config.node.witness {
         report.add("kvm", [Finding::skipped("a witness runs no VMs")]);
         return Ok(report.0);

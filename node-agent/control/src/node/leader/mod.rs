@@ -274,7 +274,7 @@ impl Leader {
         distinct.into_values().cloned().collect()
     }
 
-    /// Failing and worn disks, from the reports that are younger than a lease.
+    /// Failing and worn disks and degraded arrays, from the reports that are younger than a lease.
     pub fn disk_warnings(&self) -> Vec<String> {
         let inner = self.lock();
         let (now_ms, lease_ms) = (boottime_ms(), inner.detector.timing().lease_ms());

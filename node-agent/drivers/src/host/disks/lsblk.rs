@@ -12,7 +12,7 @@ use super::{is_remote, parents, printable};
 const COLUMNS: &str = "NAME,PATH,TYPE,SIZE,RO,ROTA,TRAN,MODEL,SERIAL,WWN,FSTYPE,PTTYPE,MOUNTPOINTS";
 const LIMIT: Duration = Duration::from_secs(10);
 /// lsblk calls these disks too. They are guests' volumes, or memory.
-const VIRTUAL: [&str; 7] = ["drbd", "rbd", "nbd", "zd", "ublk", "zram", "ram"];
+pub(super) const VIRTUAL: [&str; 7] = ["drbd", "rbd", "nbd", "zd", "ublk", "zram", "ram"];
 
 #[derive(Debug, Deserialize)]
 struct Listing {

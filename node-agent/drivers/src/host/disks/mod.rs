@@ -1,6 +1,7 @@
-//! The physical disks of this machine, from lsblk(8) and smartctl(8). Never writes to a disk.
+//! The physical disks of this machine, from lsblk(8), smartctl(8) and sysfs. Never writes to a disk.
 
 mod lsblk;
+pub mod md;
 mod smart;
 
 use std::path::{Path, PathBuf};
