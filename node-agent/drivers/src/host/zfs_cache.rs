@@ -8,6 +8,8 @@ pub struct ZfsCache {
     pub min_bytes: u64,
     /// `c_max`.
     pub max_bytes: u64,
+    /// The host's memory, from which ZFS derives the default limits.
+    pub host_bytes: u64,
 }
 
 impl ZfsCache {
@@ -26,6 +28,7 @@ impl ZfsCache {
             size_bytes: field("size")?,
             min_bytes: field("c_min")?,
             max_bytes: field("c_max")?,
+            host_bytes: field("memory_all_bytes")?,
         })
     }
 
@@ -42,9 +45,12 @@ mod tests {
     #[test]
     fn only_the_cache_above_its_minimum_is_reclaimable() {
         let text = "9 1 0x01 123 33456 1 2\nname   type data\nc      4    700\nc_min  4    100\n\
-                    c_max  4    900\ndata_size 4 5\nsize   4    600\n";
+                    c_max  4    900\ndata_size 4 5\nsize   4    600\nmemory_all_bytes 4 1000\n";
         let cache = ZfsCache::parse(text).unwrap();
-        assert_eq!((cache.reclaimable_bytes(), cache.max_bytes), (500, 900));
+        assert_eq!(
+            (cache.reclaimable_bytes(), cache.max_bytes, cache.host_bytes),
+            (500, 900, 1000)
+        );
         assert_eq!(ZfsCache { size_bytes: 40, ..cache }.reclaimable_bytes(), 0);
         assert_eq!(ZfsCache::parse(""), None);
     }

@@ -66,10 +66,7 @@ fn compare(node: &str, cache: ZfsCache, own_bytes: u64, added_bytes: u64) -> Fin
     if max_mib <= kept_mib {
         return Finding::ok(found);
     }
-    // The minimum is 1/32 of the memory by default, and ZFS ignores a new limit that is not above
-    // it. A limit of up to a quarter of the memory is no default, so the operator chose it.
-    let min_mib = cache.min_bytes.div_ceil(1 << 20);
-    let limit_mib = if max_mib <= 8 * min_mib { max_mib } else { 2 * min_mib };
+    let limit_mib = proposed_limit_mib(cache);
     let mut steps = Vec::new();
     if limit_mib < max_mib {
         let bytes = limit_mib << 20;
@@ -86,16 +83,39 @@ fn compare(node: &str, cache: ZfsCache, own_bytes: u64, added_bytes: u64) -> Fin
     Finding::warning(found, steps.join("; "))
 }
 
+fn proposed_limit_mib(cache: ZfsCache) -> u64 {
+    let (max_mib, host_mib) = (cache.max_bytes >> 20, cache.host_bytes >> 20);
+    // The default is half of the memory or more, so the operator chose such a limit.
+    if max_mib <= host_mib / 4 {
+        return max_mib;
+    }
+    // A loaded module ignores a limit that is not above the minimum, or is below 64 MiB.
+    let lowest_mib = ((cache.min_bytes >> 20) + 1).max(64);
+    (host_mib / 16).max(lowest_mib).min(max_mib)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::check::Level;
 
+    fn cache_of(min_mib: u64, max_gib: u64) -> ZfsCache {
+        let (min_bytes, max_bytes) = (min_mib << 20, max_gib << 30);
+        ZfsCache { size_bytes: 0, min_bytes, max_bytes, host_bytes: 64 << 30 }
+    }
+
+    #[test]
+    fn the_proposed_limit_suits_a_changed_minimum() {
+        assert_eq!(proposed_limit_mib(cache_of(8192, 63)), 8193);
+        assert_eq!(proposed_limit_mib(cache_of(32, 63)), 4096);
+        assert_eq!(proposed_limit_mib(cache_of(32, 8)), 8192);
+        assert_eq!(proposed_limit_mib(cache_of(32 << 10, 32)), 32 << 10);
+    }
+
     #[test]
     fn the_cache_must_fit_into_the_hosts_reserve() {
         let check = |max_gib: u64, added_gib: u64| {
-            let cache = ZfsCache { size_bytes: 0, min_bytes: 2 << 30, max_bytes: max_gib << 30 };
-            compare("n1", cache, 1 << 30, added_gib << 30)
+            compare("n1", cache_of(2048, max_gib), 1 << 30, added_gib << 30)
         };
         let default = check(63, 0);
         assert_eq!([default.level, check(4, 4).level], [Level::Warning, Level::Ok]);

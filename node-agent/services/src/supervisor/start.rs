@@ -601,7 +601,7 @@ mod tests {
 
     #[test]
     fn a_grown_zfs_cache_counts_as_free_but_promises_still_hold() {
-        let cache = ZfsCache { size_bytes: 800, min_bytes: 100, max_bytes: 900 };
+        let cache = ZfsCache { size_bytes: 800, min_bytes: 100, max_bytes: 900, host_bytes: 1000 };
         let memory = HostMemory { total_bytes: 1000, available_bytes: 50 };
         assert_eq!(memory.with_cache(None).left(0, 0, 0, 100), 50);
         assert_eq!(memory.with_cache(Some(cache)).left(0, 0, 0, 100), 750);
