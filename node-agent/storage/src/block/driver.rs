@@ -122,6 +122,12 @@ pub trait BlockDriver: Debug + Send + Sync {
     /// Deletes a volume that no VM uses.
     fn delete(&self, name: &str) -> Result<()>;
 
+    /// The shell command with which an administrator deletes a volume of a local pool. `None`: there
+    /// is no such volume or command.
+    fn delete_command(&self, _name: &str) -> Result<Option<String>> {
+        Ok(None)
+    }
+
     /// The ranges of a volume that is attached here which may hold anything but zeros, ascending.
     /// Covers every write that completed before the call. `None`: the driver cannot tell.
     fn data_ranges(&self, _name: &str) -> Result<Option<Vec<Range<u64>>>> {

@@ -156,6 +156,10 @@ impl BlockDriver for FileDriver {
         done(fs::remove_file(self.path("volumes", name)))
     }
 
+    fn delete_command(&self, name: &str) -> Result<Option<String>> {
+        Ok(self.volume(name)?.map(|_| format!("rm volumes/{name}")))
+    }
+
     fn data_ranges(&self, _: &str) -> Result<Option<Vec<Range<u64>>>> {
         Ok(self.ranges.lock().unwrap().clone())
     }

@@ -129,9 +129,13 @@ impl BlockPool {
         {
             return Ok(true);
         }
+        let remedy = match self.driver.delete_command(name)? {
+            Some(command) => format!("run `{command}` on the target, which deletes it permanently"),
+            None => format!("delete {} on the target", self.files.path(name).display()),
+        };
         let message = format!(
-            "disk `{}` cannot be copied to this node, which has an older or unrelated image of that \
-             name: if nothing needs that image, remove it with the storage's own tools on this node",
+            "disk `{}` cannot be copied to the target node, which has an older or unrelated image of \
+             that name: if nothing needs that image, {remedy}",
             self.context.reference(name)
         );
         Err(StorageError::refused(Reason::ImageExists, message))

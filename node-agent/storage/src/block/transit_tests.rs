@@ -110,3 +110,20 @@ async fn only_the_data_of_a_raw_volume_needs_room() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_volume_without_a_mark_stays_and_the_refusal_says_how_to_delete_it() {
+    with_site("lvm-thin", SnapshotMode::Native, |site| {
+        let refusal =
+            |name: &str| site.pools.check_arrival(arrival(&site.image(name)), at(3)).unwrap_err();
+        write(&boot(site).unwrap(), 0, 1);
+        let message = refusal("a").to_string();
+        assert!(message.contains(&site.image("a")), "{message}");
+        assert!(message.contains("run `rm volumes/a`"), "{message}");
+        assert_eq!(byte_at(&boot(site).unwrap(), 0), 1);
+        site.import("b");
+        let message = refusal("b").to_string();
+        assert!(message.contains("/files/b on the target"), "{message}");
+    })
+    .await;
+}

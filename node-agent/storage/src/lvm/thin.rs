@@ -364,6 +364,11 @@ impl BlockDriver for Thin {
         self.find(&report, name).map_or(Ok(()), |(lv, _)| self.remove_lv(&lv.name))
     }
 
+    fn delete_command(&self, name: &str) -> Result<Option<String>> {
+        let (_busy, report) = self.open()?;
+        Ok(self.find(&report, name).map(|(lv, _)| format!("lvremove {}", self.path_of(&lv.name))))
+    }
+
     fn data_ranges(&self, name: &str) -> Result<Option<Vec<Range<u64>>>> {
         let (lv, directory) = (self.lv_name(name), Path::new(&self.context.spec.path));
         let mapped = crate::thin::lvm::mapped(&self.vg, &self.thin_pool, &lv, directory);

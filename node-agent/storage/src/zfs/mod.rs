@@ -263,6 +263,11 @@ impl BlockDriver for Zfs {
         self.datasets.delete(name)
     }
 
+    fn delete_command(&self, name: &str) -> Result<Option<String>> {
+        let _busy = self.hold();
+        self.datasets.delete_command(name)
+    }
+
     fn allocated_bytes(&self, name: &str) -> Result<Option<u64>> {
         let _busy = self.hold();
         self.datasets.data_bytes(name)

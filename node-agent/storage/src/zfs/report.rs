@@ -147,9 +147,13 @@ impl Report {
         steps
     }
 
-    fn removal(&self, zvol: &Zvol) -> Option<Step> {
+    pub(super) fn newest_snapshot(&self, zvol: &Zvol) -> Option<&Snapshot> {
         let prefix = format!("{}@", zvol.leaf);
-        let Some(newest) = self.snapshots.iter().rfind(|it| it.path.starts_with(&prefix)) else {
+        self.snapshots.iter().rfind(|it| it.path.starts_with(&prefix))
+    }
+
+    fn removal(&self, zvol: &Zvol) -> Option<Step> {
+        let Some(newest) = self.newest_snapshot(zvol) else {
             return Some(Step::Destroy(zvol.leaf.clone()));
         };
         let origin = newest.path.clone();

@@ -144,6 +144,20 @@ impl Datasets {
         Ok(())
     }
 
+    /// For a zvol with snapshots, `zfs destroy` fails and suggests `-R`, which destroys their clones.
+    /// Such a zvol only loses its name, and the next cleanup frees it.
+    pub(super) fn delete_command(&self, name: &str) -> Result<Option<String>> {
+        let report = self.everything()?;
+        Ok(report.volume(name).map(|zvol| {
+            let path = self.path_of(&zvol.leaf);
+            if report.newest_snapshot(zvol).is_some() {
+                format!("zfs set {} {path}", self.label(None))
+            } else {
+                format!("zfs destroy {path}")
+            }
+        }))
+    }
+
     pub(super) fn snapshot(&self, name: &str, tag: &str) -> Result<()> {
         let (report, tagged) = (self.everything()?, format!("{name}@{tag}"));
         if report.snapshot(name, tag).is_some() {

@@ -190,3 +190,16 @@ fn bad_sizes_taken_names_and_a_full_pool_are_refused() {
     site.pool.delete("a").unwrap();
     assert!(site.names().is_empty());
 }
+
+#[test]
+fn the_command_that_deletes_a_volume_spares_its_snapshots() {
+    let site = Site::new();
+    let command = |name: &str| site.pool.delete_command(name).unwrap();
+    let path = site.path("a");
+    assert_eq!(command("a"), Some(format!("zfs set holdfast:image=none {path}")));
+    for tag in ["one", "two"] {
+        site.pool.delete_snapshot("a", tag).unwrap();
+    }
+    assert_eq!(command("a"), Some(format!("zfs destroy {path}")));
+    assert_eq!(command("b"), None);
+}
