@@ -130,10 +130,27 @@ impl BlockPool {
         let is_whole = found_bytes >= had_bytes.unwrap_or(0);
         if found_bytes < size_bytes && is_whole && self.user(name)?.role == Role::Owner {
             let _turn = Turn::of_volume(&self.context, name)?;
+            self.check_still_owner(name)?;
             self.driver.grow(name, size_bytes)?;
         }
         self.check_length(name, &attached.device, size_bytes)?;
         Ok(attached.device.clone())
+    }
+
+    /// A start or a hot-plug that has timed out continues in its thread, perhaps after the VM has
+    /// moved. Growing a shared LV writes zeros, which could overwrite the guest's data by then.
+    fn check_still_owner(&self, name: &str) -> Result<()> {
+        if !self.context.spec.kind.capabilities().shared {
+            return Ok(());
+        }
+        let vm = &self.user(name)?.vm;
+        let placement = self.context.placement(vm)?;
+        if placement.is_none_or(|(placement, _)| placement.owner == self.context.me()) {
+            return Ok(());
+        }
+        let message =
+            format!("this node does not own VM `{vm}` any more: see `clusterctl vm show {vm}`");
+        Err(StorageError::refused(Reason::Conflict, message))
     }
 
     /// Returns the length, which must be whole sectors and at least `size_bytes`.

@@ -5,11 +5,11 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cluster::Retention;
+use cluster::{Retention, Txn};
 use proto_internal::Reason;
 use proto_types::documents::PoolSpec;
-use proto_types::record::{PoolKind, PoolRecord};
-use proto_types::{DiskSpec, Generation, Name, VmSpec};
+use proto_types::record::{Placement, PoolKind, PoolRecord};
+use proto_types::{DiskSpec, Generation, Name, NodeId, VmId, VmSpec, keys};
 use vmm_core::virtio::Image;
 
 use super::test_driver::FileDriver;
@@ -428,6 +428,27 @@ async fn a_repeated_deletion_spares_a_later_image_of_the_same_name() {
             site.pools.create_disk(&image, later_bytes).unwrap();
             assert!(!site.pools.delete_identified(&image, &identity).unwrap());
         }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_former_owner_does_not_grow_a_shared_volume() {
+    with_site("lvm", SnapshotMode::Volume, |site| {
+        let give_to = |owner: NodeId| {
+            let placement = Placement::new(VmId(uuid::Uuid::from_u128(7)), owner);
+            let key = keys::placement(&user(Role::Owner).vm);
+            let txn = Txn::new().put(key, serde_json::to_vec(&placement).unwrap());
+            assert!(site.context.commit(txn).unwrap());
+        };
+        let device = site.owner.boot_disk(&site.disk("a", "size = \"8MiB\"")).unwrap();
+        let larger = site.disk("a", "size = \"16MiB\"");
+        give_to(NodeId(site.context.me().0 + 1));
+        assert_eq!(site.owner.boot_disk(&larger).unwrap_err().refusal(), Some(Reason::Conflict));
+        assert_eq!(fs::metadata(&device).unwrap().len(), SIZE);
+        give_to(site.context.me());
+        site.owner.boot_disk(&larger).unwrap();
+        assert_eq!(fs::metadata(&device).unwrap().len(), 2 * SIZE);
     })
     .await;
 }
