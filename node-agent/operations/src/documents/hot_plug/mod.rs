@@ -259,7 +259,7 @@ pub async fn refit(hot_plug: &HotPlug, vm: &Name, change: Stage<'_>) -> Result<(
             let let_go = hot_plug.reconciler.release_lease(vm).await;
             let given = give(hot_plug, &has).await;
             if given.as_ref().is_err_and(slow::waits_for_storage) {
-                tokio::spawn(slow::give_later(hot_plug.clone(), vm.clone()));
+                slow::give_later(hot_plug.clone(), vm.clone());
             }
             let has_memory = if more_memory {
                 memory::give(&hot_plug.store, &hot_plug.supervisor, vm).await

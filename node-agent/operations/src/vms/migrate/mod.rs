@@ -31,6 +31,7 @@ use proto::{Name, NodeId, Reason, keys};
 use self::local_disks::LocalDisks;
 use super::Vms;
 use crate::access::Caller;
+use crate::documents::hot_plug::slow;
 use crate::failure::Failure;
 use crate::ha::{HA_USER, Snapshot, leader_observations_via};
 use crate::migration::connections::{Connections, WithConnections};
@@ -166,7 +167,13 @@ async fn find_target(
     let target =
         choose_target(vms, caller, (vm, view), request, (&snapshot, &observations)).await?;
     check_process(&vms.supervisor, vm).await?;
+    check_hot_plug(vms, &caller.user, vm)?;
     Ok(target)
+}
+
+/// HA is not refused: storage that never becomes ready must not keep a VM on a node that shuts down.
+fn check_hot_plug(vms: &Vms, user: &str, vm: &Name) -> Result<(), Failure> {
+    if user == HA_USER { Ok(()) } else { slow::check_none_pending(vms.node_id, vm) }
 }
 
 /// The cluster and the VM, as the leader sees them.
@@ -299,6 +306,7 @@ async fn run(
 ) -> TaskResult {
     let job = vms.jobs.begin(vm).await;
     // Once more: from now on none comes or goes.
+    check_hot_plug(vms, user, vm)?;
     let disks = LocalDisks::of(&vms.store, &vms.supervisor, vm, &request.disk_format).await?;
     let by = asked_by(user, &request.reason);
     let told = Told { from: vms.peers.own_name(), to: vms.peers.name_of(target), by };
