@@ -42,6 +42,28 @@ pub(super) fn locked<T>(
     result
 }
 
+/// Runs `turn` with the lock until it returns true. The lock has no queue, so it pauses between turns.
+pub(super) fn in_turns(
+    context: &Context,
+    vg: &str,
+    reservations: &Reservations<'_>,
+    mut turn: impl FnMut() -> Result<bool>,
+) -> Result<()> {
+    loop {
+        let busy = Busy::wait(&key(vg));
+        acquire(context, vg, reservations)?;
+        let is_done = turn();
+        release(context, vg);
+        if is_done? {
+            return Ok(());
+        }
+        // Other nodes first: they poll, and would always lose against this node's threads.
+        std::thread::sleep(2 * POLL);
+        drop(busy);
+        std::thread::sleep(POLL / 4);
+    }
+}
+
 /// Keeps this node from beginning a change. `None`: one is under way.
 pub(super) fn idle(vg: &str) -> Option<Busy> {
     Busy::if_free(&key(vg)).filter(|_| !is_lvm_writing(vg))

@@ -18,11 +18,13 @@ mod scsi;
 mod shared;
 mod thin;
 pub mod whole_disk;
+mod zeroing;
 
 use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use nix::fcntl::{FallocateFlags, fallocate};
 use proto_internal::Reason;
@@ -98,19 +100,27 @@ fn missing(context: &Context, name: &str) -> StorageError {
 
 /// Zeroes a range of a device, durably. Storage that can do so without receiving the data does.
 fn zero(device: &Path, from_bytes: u64, to_bytes: u64) -> Result<()> {
+    zero_for(Duration::MAX, device, from_bytes, to_bytes).map(drop)
+}
+
+/// As [`zero`], but stops after the step in which `limit` passes. Returns the offset that it reached.
+fn zero_for(limit: Duration, device: &Path, from_bytes: u64, to_bytes: u64) -> Result<u64> {
     // One call cannot be interrupted, and would delay the agent's exit.
     const STEP_BYTES: u64 = 256 << 20;
-    let write = || -> io::Result<()> {
+    let write = || -> io::Result<u64> {
         let file = File::options().write(true).open(device)?;
         let signed = |bytes: u64| libc::off_t::try_from(bytes).map_err(io::Error::other);
-        let mut offset = from_bytes;
+        let (mut offset, begin) = (from_bytes, Instant::now());
         while offset < to_bytes {
             let length = STEP_BYTES.min(to_bytes - offset);
             let mode = FallocateFlags::FALLOC_FL_ZERO_RANGE;
             fallocate(&file, mode, signed(offset)?, signed(length)?)?;
             offset += length;
+            if begin.elapsed() >= limit {
+                break;
+            }
         }
-        file.sync_all()
+        file.sync_all().map(|()| offset)
     };
     write().map_err(StorageError::io("zeroing", device))
 }

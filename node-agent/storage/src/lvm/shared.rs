@@ -6,10 +6,13 @@ use proto_internal::Reason;
 
 use super::busy::Busy;
 use super::draft::{self, Draft, Drafts};
-use super::group::{Group, Lun};
+use super::group::{Group, Lun, Lv};
 use super::iscsi::Target;
 use super::reservations::{Reservations, Standing, node_name, standing};
-use super::{Result, SKIP_ACTIVATION, lock, mapper, misconfigured, missing, naming, run, zero};
+use super::zeroing::{Identity, TURN, Zeroing};
+use super::{
+    Result, SKIP_ACTIVATION, lock, mapper, misconfigured, missing, naming, run, zero, zero_for,
+};
 use crate::block::{
     BlockDriver, Context, Hint, Program, Role, SnapshotMode, Staged, User, Volume, load_module,
 };
@@ -153,20 +156,38 @@ impl Shared {
         Err(StorageError::refused(Reason::StorageFull, message))
     }
 
-    /// Maps the first `size_bytes` of an LV as the device of `alias`, and zeroes them from `from_bytes`.
-    fn map_zeroed(
-        &self,
-        lun: &Lun,
-        lv: &str,
-        alias: &str,
-        from_bytes: u64,
-        size_bytes: u64,
-    ) -> Result<PathBuf> {
+    /// Maps the first `size_bytes` of a draft, and zeroes them. No other node uses a draft.
+    fn map_zeroed(&self, lun: &Lun, lv: &str, size_bytes: u64) -> Result<PathBuf> {
         let group = self.group(lun)?;
         let found = group.lv(lv).ok_or_else(|| missing(&self.context, lv))?;
-        let device = mapper::map(alias, &found.table(lun, size_bytes)?)?;
-        zero(&device, from_bytes, size_bytes)?;
+        let device = mapper::map(lv, &found.table(lun, size_bytes)?)?;
+        zero(&device, 0, size_bytes)?;
         Ok(device)
+    }
+
+    /// Zeroes a volume's LV up to `size_bytes` through the device of `alias`, and raises its size tag.
+    fn zero_and_retag(&self, lun: &Lun, name: &str, alias: &str, size_bytes: u64) -> Result<()> {
+        let (pool, gone) = (&self.context.name, || missing(&self.context, name));
+        let identity = |lv: &Lv| Identity {
+            id: naming::id_of(&lv.tags),
+            table: lv.table(lun, size_bytes).ok(),
+        };
+        let group = self.group(lun)?;
+        let (lv, _) = group.find(pool, name).ok_or_else(gone)?;
+        let device = mapper::map(alias, &lv.table(lun, size_bytes)?)?;
+        let mut zeroing = Zeroing::new(self.context.reference(name), identity(lv), size_bytes);
+        lock::in_turns(&self.context, &self.vg, &self.reservations(lun)?, || {
+            let group = self.group(lun)?;
+            let (lv, volume) = group.find(pool, name).ok_or_else(gone)?;
+            let tags = naming::resize_arguments(volume.size_bytes, size_bytes);
+            let retag = lun.lvm("lvchange").args(tags).args([self.path_of(&lv.name)]);
+            zeroing.turn(
+                &identity(lv),
+                volume.size_bytes,
+                |from_bytes| zero_for(TURN, &device, from_bytes, size_bytes),
+                || run(&self.vg, &retag).map(drop),
+            )
+        })
     }
 
     /// Makes the volume's device match the metadata. A device that is left from an earlier use may not.
@@ -267,7 +288,7 @@ impl BlockDriver for Shared {
             .args([format!("--size={size_bytes}b"), format!("--name={lv}"), self.vg.clone()]);
         self.change(&lun, &create)?;
         let draft = Draft::new(self.clone(), &lv, busy, name);
-        draft.open(self.map_zeroed(&lun, &lv, &lv, 0, size_bytes)?)
+        draft.open(self.map_zeroed(&lun, &lv, size_bytes)?)
     }
 
     fn attach(&self, name: &str, user: &User) -> Result<PathBuf> {
@@ -303,16 +324,13 @@ impl BlockDriver for Shared {
         let path = self.path_of(&lv.name);
         if size_bytes > lv.size_bytes {
             self.require_room(&group, name, size_bytes - lv.size_bytes)?;
-            let extend = lun.lvm("lvextend").args([format!("--size={size_bytes}b"), path.clone()]);
+            let extend = lun.lvm("lvextend").args([format!("--size={size_bytes}b"), path]);
             self.change(&lun, &extend)?;
         }
         if size_bytes > volume.size_bytes {
-            // The size tag changes last, so no VM ever sees what the new extents held.
             let alias = format!("{}.grow", lv.name);
-            let zeroed = self.map_zeroed(&lun, &lv.name, &alias, volume.size_bytes, size_bytes);
-            zeroed.and(mapper::unmap(&alias))?;
-            let retag = naming::resize_arguments(volume.size_bytes, size_bytes);
-            self.change(&lun, &lun.lvm("lvchange").args(retag).args([path]))?;
+            let grown = self.zero_and_retag(&lun, name, &alias, size_bytes);
+            grown.and(mapper::unmap(&alias))?;
         }
         self.map_volume(&lun, name).map(drop)
     }
