@@ -73,11 +73,16 @@ impl BlockPool {
         activation::activate(&self.context)?;
         let turn = Turn::of_volume(&self.context, name)?;
         self.check_complete(name, user)?;
+        // The version of the file that the volume supersedes. The name may be imported again meanwhile.
+        let mut superseded = self.files.path(name).exists().then(|| self.files.identity(name));
         // Asking first whether the volume exists would start one more program during a failover.
         let attached = match turn.attach(user) {
             Err(_) if matches!(self.driver.volume(name), Ok(None)) => {
                 match (user.role, self.files.info(name)?, initial) {
-                    (Role::Owner, Some(info), _) => self.convert(name, &info.kind, initial)?,
+                    (Role::Owner, Some(info), _) => {
+                        let copied = self.convert(name, &info.kind, initial)?;
+                        superseded = Some(Ok(Some(copied)));
+                    }
                     (Role::Owner, None, Some(initial)) => self.create(name, initial)?,
                     _ => return Err(self.files.missing(name)),
                 }
@@ -86,8 +91,8 @@ impl BlockPool {
             attached => attached?,
         };
         // The volume is durable by now. After a crash, the next start removes the file.
-        if self.files.path(name).exists()
-            && let Err(error) = self.files.remove(name)
+        if let Some(identity) = superseded
+            && let Err(error) = identity.and_then(|it| self.files.remove_if(name, it.as_deref()))
         {
             let image = self.context.reference(name);
             tracing::warn!(%image, "cannot remove the imported file of this volume: {error}");
@@ -103,8 +108,10 @@ impl BlockPool {
     }
 
     /// The volume gets its full size at once: a replicated one cannot grow while it is synchronized.
-    fn convert(&self, name: &str, kind: &str, initial: Option<Initial<'_>>) -> Result<()> {
+    /// Returns the identity of the file that was copied.
+    fn convert(&self, name: &str, kind: &str, initial: Option<Initial<'_>>) -> Result<String> {
         self.check_kind(name, kind, ImageKind::Disk)?;
+        let identity = self.files.identity(name)?.ok_or_else(|| self.files.missing(name))?;
         let path = self.files.local(name)?;
         let size_bytes = self.check_length(name, &path, 0)?;
         let file = File::open(&path).map_err(StorageError::io("opening", &path))?;
@@ -115,8 +122,17 @@ impl BlockPool {
         let image = self.context.reference(name);
         tracing::info!(%image, "copying the imported file to a volume");
         let copied = copy_in_use(&file, staged.file(), size_bytes, true, &mut |_| Ok(()));
-        copied.map_err(StorageError::io("creating the volume", image))?;
-        staged.commit()
+        // The commit syncs too, but a long sync must not come between the check and the commit.
+        let synced = copied.and_then(|()| staged.file().sync_all());
+        synced.map_err(StorageError::io("creating the volume", image.clone()))?;
+        if self.files.identity(name)?.as_ref() != Some(&identity) {
+            let message = format!(
+                "image `{image}` was deleted or replaced while it was copied to a volume: check \
+                 `clusterctl image list` and try again"
+            );
+            return Err(StorageError::refused(Reason::Conflict, message));
+        }
+        staged.commit().map(|()| identity)
     }
 
     /// A writable disk with a `size`: created if it never existed, and grown unless it was cut off.

@@ -115,6 +115,11 @@ impl Files {
         self.unlink(file)
     }
 
+    /// Removes the file only if [`Self::identity`] still returns `identity`.
+    pub(super) fn remove_if(&self, file: &str, identity: Option<&str>) -> Result<()> {
+        if self.identity(file)?.as_deref() == identity { self.remove(file) } else { Ok(()) }
+    }
+
     /// Deletes this node's copy only.
     pub(super) fn unlink(&self, file: &str) -> Result<()> {
         let path = self.path(file);

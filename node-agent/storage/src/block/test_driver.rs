@@ -21,6 +21,16 @@ pub(super) struct FileDriver {
     pub(super) ranges: Mutex<Option<Vec<Range<u64>>>>,
     /// The operation that fails: `activate`, `attach` or `commit`.
     pub(super) failing: Arc<Mutex<&'static str>>,
+    pub(super) hook: Mutex<Option<Hook>>,
+}
+
+/// Runs once, when the operation `stage` or `attach` has succeeded.
+pub(super) struct Hook(pub(super) &'static str, pub(super) Box<dyn FnOnce() + Send>);
+
+impl std::fmt::Debug for Hook {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(self.0)
+    }
 }
 
 fn check(failing: &Mutex<&'static str>, operation: &str) -> Result<()> {
@@ -46,6 +56,7 @@ impl FileDriver {
             attaches,
             ranges: Mutex::default(),
             failing,
+            hook: Mutex::default(),
         });
         context.test_driver = Some(driver.clone());
         driver
@@ -61,6 +72,13 @@ impl FileDriver {
             entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
         names.sort();
         names
+    }
+
+    fn run_hook(&self, operation: &str) {
+        let hook = self.hook.lock().unwrap().take_if(|hook| hook.0 == operation);
+        if let Some(Hook(_, run)) = hook {
+            run();
+        }
     }
 
     fn id_path(&self, file: &Path) -> std::io::Result<PathBuf> {
@@ -117,6 +135,7 @@ impl BlockDriver for FileDriver {
         file.set_len(size_bytes).unwrap();
         self.assign_id(&path, hint)?;
         let (target, failing) = (self.path("volumes", name), self.failing.clone());
+        self.run_hook("stage");
         Ok(Box::new(StagedFile { file, path, target, failing }))
     }
 
@@ -127,6 +146,7 @@ impl BlockDriver for FileDriver {
             done(fs::hard_link(self.path("volumes", name), &device))?;
         }
         self.attaches.lock().unwrap().push((name.to_owned(), user.role));
+        self.run_hook("attach");
         Ok(device)
     }
 

@@ -12,7 +12,8 @@ use proto_types::record::{Placement, PoolKind, PoolRecord};
 use proto_types::{DiskSpec, Generation, Name, NodeId, VmId, VmSpec, keys};
 use vmm_core::virtio::Image;
 
-use super::test_driver::FileDriver;
+use super::files::Files;
+use super::test_driver::{FileDriver, Hook};
 use super::{Attachment, Context, Role, SnapshotMode, User, VolumeTarget};
 use crate::test_store::TestStore;
 use crate::{ImageKind, Pool, Pools, StorageError};
@@ -187,6 +188,46 @@ async fn an_imported_disk_becomes_a_volume_when_it_is_first_written() {
         })
         .await;
     }
+}
+
+/// After `operation`, deletes the image `a` as another node would, and perhaps imports it again with nines.
+fn delete_after(site: &Site, operation: &'static str, import_again: bool) {
+    let files = Files::open(&site.context).unwrap();
+    let delete = move || {
+        files.remove("a").unwrap();
+        if import_again {
+            fs::write(files.path("a"), [9_u8; 4096]).unwrap();
+            files.publish(&["a".to_owned()]).unwrap();
+        }
+    };
+    *site.driver.hook.lock().unwrap() = Some(Hook(operation, Box::new(delete)));
+}
+
+#[tokio::test]
+async fn an_image_that_is_deleted_during_its_copy_does_not_become_a_volume() {
+    with_site("lvm", SnapshotMode::Volume, |site| {
+        let disk = site.disk("a", "");
+        for import_again in [false, true] {
+            site.import("a");
+            delete_after(site, "stage", import_again);
+            assert_eq!(site.owner.boot_disk(&disk).unwrap_err().refusal(), Some(Reason::Conflict));
+            assert!(site.driver.names("volumes").is_empty());
+            assert_eq!(site.listed().len(), usize::from(import_again));
+        }
+        assert_eq!(byte_at(&site.owner.boot_disk(&disk).unwrap(), 0), 9);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_copy_removes_only_the_file_that_it_copied() {
+    with_site("lvm", SnapshotMode::Volume, |site| {
+        site.import("a");
+        delete_after(site, "attach", true);
+        site.owner.boot_disk(&site.disk("a", "")).unwrap();
+        assert_eq!(byte_at(&site.root.join("files/a"), 0), 9);
+    })
+    .await;
 }
 
 #[tokio::test]
