@@ -29,8 +29,9 @@ def cpu_arguments():
     nested = [file.read_text().strip() for file in Path("/sys/module").glob("kvm_*/parameters/nested")]
     if {"1", "Y"} & set(nested) and os.access("/dev/kvm", os.W_OK):
         return ["-accel", "kvm", "-cpu", "host"]
+    # The initramfs loads raid6_pq, which uses AVX if CPUID has it, and faults without XSAVE.
     return ["-accel", "tcg,thread=multi,tb-size=1024",
-            "-cpu", "EPYC,+svm,+npt,-xsave,-aes,-pclmulqdq,-ssse3,-sse4.1,-sse4.2,-sha-ni"]
+            "-cpu", "EPYC,+svm,+npt,-xsave,-avx,-avx2,-aes,-pclmulqdq,-ssse3,-sse4.1,-sse4.2,-sha-ni"]
 
 
 class Machine:
