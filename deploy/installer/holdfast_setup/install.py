@@ -39,8 +39,10 @@ def install(plan: Plan, cmdline: list[str], progress: Callable[[str], None]) -> 
             progress("Copying the system")
             for image in sorted(IMAGES.glob("*.squashfs")):
                 run("unsquashfs", "-force", "-no-progress", "-dest", ROOT, image)
-            for directory in "dev", "proc", "sys", "run":
+            for directory in "dev", "proc", "sys":
                 mounts.enter_context(mounted(f"/{directory}", ROOT / directory, "--rbind", "--make-rslave"))
+            # For udev's database. Without the mounts below it: umount cannot reach those of systemd's credentials.
+            mounts.enter_context(mounted("/run", ROOT / "run", "--bind", "--make-private"))
             progress("Configuring the system")
             write_files(ROOT, plan, {**network, **target.files(plan, system_uuid, pool_uuid, cmdline)})
             configure(plan, [system, pool])
