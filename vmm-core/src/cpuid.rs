@@ -375,6 +375,13 @@ impl CpuidList {
         list
     }
 
+    /// A vCPU's list without what the VMM adds by itself, for a comparison with a host's list.
+    pub(crate) fn needed_from_host(&self) -> Self {
+        let mut list = self.without_hyperv();
+        list.clear(0x8000_0001, 0, 2, EXT1_ECX_TOPOEXT);
+        list
+    }
+
     /// In KVM's form.
     ///
     /// # Errors

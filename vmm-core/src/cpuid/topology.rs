@@ -49,7 +49,7 @@ impl Topology {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cpuid::tables;
+    use crate::cpuid::{CpuidEntry, EXT1_ECX_TOPOEXT, tables};
 
     #[test]
     fn apic_ids_leave_gaps_between_sockets() {
@@ -69,6 +69,18 @@ mod tests {
         };
         assert_eq!([last(254, 1, 1), last(254, 2, 1), last(192, 2, 2)], [253, 254, 223].map(Some));
         assert_eq!([last(195, 3, 1), last(165, 5, 1)], [None; 2]);
+    }
+
+    #[test]
+    fn threads_need_nothing_from_the_host_of_a_trial_restore() {
+        let mut host = tables::zen4().cpuid;
+        host.clear(0x8000_0001, 0, 2, EXT1_ECX_TOPOEXT);
+        let leaf = CpuidEntry { leaf: 0x8000_001e, subleaf: None, eax: 0, ebx: 0, ecx: 0, edx: 0 };
+        host.entries.push(leaf);
+        let guest = host.for_vcpu_in(0, Topology::new(4, 2, 2).unwrap());
+        let trial = host.for_vcpu(0, 4);
+        trial.covers(&guest).unwrap_err();
+        trial.covers(&guest.needed_from_host()).unwrap();
     }
 
     #[test]

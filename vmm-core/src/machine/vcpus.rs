@@ -92,7 +92,7 @@ impl Vcpu {
         saved: &VcpuState,
         xsave_size: usize,
     ) -> Result<(), MachineError> {
-        self.host_cpuid.covers(&saved.cpuid().without_hyperv())?;
+        self.host_cpuid.covers(&saved.cpuid().needed_from_host())?;
         saved
             .restore(&lock(&self.fd), xsave_size, false)
             .map_err(|source| MachineError::Vcpu { index, source })?;
