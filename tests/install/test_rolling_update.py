@@ -84,7 +84,7 @@ def publish_newer_package(lan):
     return version
 
 
-def test_a_browser_puts_an_ha_vm_on_the_lan(nodes, guest):
+def test_a_browser_puts_an_ha_vm_on_the_lan(lan, nodes, guest):
     assert 150 <= int(guest.rpartition(".")[2]) <= 199
     ping(guest)
     assert tomllib.loads(nodes[0].ctl("config", "get", "vms/web"))["ha"]["enabled"]

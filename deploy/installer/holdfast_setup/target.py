@@ -7,6 +7,8 @@ from .plan import BRIDGE, Plan
 
 # Replicated pools are below it by default.
 POOLS = "/var/lib/holdfast/pools"
+# The agent needs that mount, and systemd does not try again after a timeout.
+WAITS = "x-systemd.device-timeout=5min,x-systemd.mount-timeout=30min"
 # What the first boot has to do, with its secrets.
 PENDING = "/var/lib/holdfast-setup/first-boot.json"
 
@@ -44,7 +46,7 @@ def files(plan: Plan, system_uuid: str, pool_uuid: str, cmdline: list[str]) -> d
                       f"127.0.1.1 {' '.join(dict.fromkeys([answers.hostname, name]))}\n",
         # No ESP: a missing disk must not stop the boot. Without the pools, the node still starts its SSH server.
         "/etc/fstab": f"UUID={system_uuid} / ext4 errors=remount-ro 0 1\n"
-                      f"UUID={pool_uuid} {POOLS} ext4 noatime,nofail,x-systemd.device-timeout=5min 0 2\n",
+                      f"UUID={pool_uuid} {POOLS} ext4 noatime,nofail,{WAITS} 0 2\n",
         "/etc/systemd/system/holdfast-node-agent.service.d/pools.conf":
             f"# Otherwise the pools could fill the system's volume.\n[Unit]\nRequiresMountsFor={POOLS}\n",
         "/etc/default/grub": 'GRUB_DISTRIBUTOR=Holdfast\nGRUB_TIMEOUT=2\nGRUB_TERMINAL=console\n'
