@@ -18,7 +18,8 @@ def test_memtest_on_vga(lab):
     """Its own drivers for the text mode and the keyboard, through a migration and a restart of the firmware."""
     with Vm(lab, "memtest", f'cpus = 1\nmemory = "64MiB"\ncdroms = ["{lab.image("memtest.iso")}"]\n') as vm:
         screen = Screen(vm)
-        screen.wait_for(MEMTEST, "started", LONG)
+        # It starts the other vCPUs before its first test, and must not count those that can be plugged.
+        screen.wait_for("Address test|inversions", "started", LONG)
         vm.ctl("send-keys", "f1")
         screen.wait_for("Test selection", "menu")
         vm.migrate()

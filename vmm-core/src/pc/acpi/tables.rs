@@ -12,8 +12,8 @@ use crate::acpi::{OEM_ID, OEM_REVISION, OEM_TABLE_ID};
 use crate::legacy::power::CONTROL_OFFSET;
 use crate::legacy::rtc::REGISTER_CENTURY;
 use crate::memory::layout::{IOAPIC_START, LAPIC_START, SCI_GSI};
-use crate::pc::layout;
 use crate::pc::platform::{GPE_BYTES, GPE_OFFSET, HPET_BLOCK_ID, TIMER_OFFSET};
+use crate::pc::{Version, layout};
 
 /// Where the TPM2 table has the address of the event log.
 pub(super) const TPM2_LOG_POINTER: usize = 68;
@@ -29,6 +29,12 @@ pub(super) fn table(signature: &[u8; 4], revision: u8, body: &[&[u8]]) -> Vec<u8
     let mut table = Sdt::new(*signature, 36, revision, OEM_ID, OEM_TABLE_ID, OEM_REVISION);
     table.append_slice(&body.concat());
     table.as_slice().to_vec()
+}
+
+/// From ACPI 6.3 on, a vCPU that can be plugged later must be marked "online capable". memtest86+ tries to start those,
+/// and fails. So `q35-2` declares ACPI 6.0, in which any disabled vCPU can be plugged.
+fn marks_online_capable(hardware: &Hardware) -> bool {
+    hardware.version == Version::V1
 }
 
 /// There is no SMI command port: the machine is always in ACPI mode.
@@ -49,6 +55,7 @@ pub(super) fn fadt(hardware: &Hardware, pm_base: u16, dsdt: u64, facs: u64) -> V
         .flag(Flags::FixRtc)
         .flag(Flags::TmrValExt)
         .flag(Flags::ResetRegSup);
+    fadt.fadt_minor_version = if marks_online_capable(hardware) { 5 } else { 0 };
     fadt.dsdt = low32(dsdt).into();
     fadt.sci_int = u16::try_from(SCI_GSI).unwrap_or(0).into();
     fadt.pm1a_evt_blk = events.into();
@@ -75,10 +82,14 @@ pub(super) fn fadt(hardware: &Hardware, pm_base: u16, dsdt: u64, facs: u64) -> V
 pub(super) fn madt(hardware: &Hardware) -> Vec<u8> {
     const HAS_PICS: u32 = 1;
     const LEVEL_HIGH: u8 = 0b1101;
+    const ENABLED: u8 = 1;
+    const ONLINE_CAPABLE: u8 = 2;
+    // Some versions of Linux go by this revision, and others by the FADT's.
+    let (revision, absent) =
+        if marks_online_capable(hardware) { (5, ONLINE_CAPABLE) } else { (4, 0) };
     let mut entries = Vec::new();
     for (vcpu, apic_id) in (0_u8..).zip(&hardware.apic_ids) {
-        // Enabled, or capable of coming online.
-        let flags = if vcpu < hardware.vcpus.present() { 1 } else { 2 };
+        let flags = if vcpu < hardware.vcpus.present() { ENABLED } else { absent };
         entries.extend([0, 8, vcpu, *apic_id, flags, 0, 0, 0]);
     }
     entries.extend([1, 12, 0, 0]);
@@ -92,7 +103,7 @@ pub(super) fn madt(hardware: &Hardware) -> Vec<u8> {
     }
     // LINT1 of every local APIC is the NMI.
     entries.extend([4, 6, 0xff, 0, 0, 1]);
-    table(b"APIC", 5, &[&LAPIC_START.to_le_bytes(), &HAS_PICS.to_le_bytes(), &entries])
+    table(b"APIC", revision, &[&LAPIC_START.to_le_bytes(), &HAS_PICS.to_le_bytes(), &entries])
 }
 
 /// Segment 0, buses 0 to 255.

@@ -274,6 +274,21 @@ fn a_kernel_finds_the_tables_of_the_largest_machine() {
     }
 }
 
+#[test]
+fn only_the_first_version_marks_absent_vcpus_online_capable() {
+    // The FADT's minor version, the MADT's revision, and the flags of two vCPUs.
+    for (version, expected) in [(Version::V1, [5, 5, 1, 2]), (Version::V2, [0, 4, 1, 0])] {
+        let mut description = fake::description();
+        description.hardware.version = version;
+        description.hardware.vcpus = VcpuCount::new(1, 2);
+        description.hardware.apic_ids = vec![0, 1];
+        let (guest, places) = Guest::boot(description);
+        let tables = guest.tables(places[acpi::RSDP_FILE]);
+        let madt = &tables["APIC"];
+        assert_eq!([tables["FACP"][131], madt[8], madt[48], madt[56]], expected);
+    }
+}
+
 /// As OVMF: it selects by the port, and transfers without selecting. Returns what `features-ok` reads.
 fn negotiate_smi(guest: &mut Guest, features: u64) -> u8 {
     let (files, memory) = (guest.directory(), guest.board.resources.memory.clone());
