@@ -16,6 +16,8 @@ LOG = "/run/holdfast-setup.log"
 KEYBOARD = Path("/etc/default/keyboard")
 # USB drives and some disk controllers report their devices seconds after udev has settled.
 DETECTION_S = 5
+# udev loads all drivers first, which can take a slow machine longer than the 120 s that udevadm waits by default.
+COLDPLUG_S = 900
 
 
 def option(cmdline: list[str], name: str) -> str:
@@ -39,13 +41,13 @@ def plan_from(file: AnswersFile, found: machine.Machine, cmdline: list[str]) -> 
 def attempt(screen: Screen, cmdline: list[str], use_file: bool) -> str:
     """Installs, and returns the command for systemctl."""
     screen.progress("Detecting disks and NICs")
-    run("udevadm", "settle")
+    run("udevadm", "settle", f"--timeout={COLDPLUG_S}")
     for nic in machine.nics():
         # Only then does it report its link. One broken NIC must not stop the installation.
         with suppress(Failure):
             run("ip", "link", "set", nic.name, "up")
     time.sleep(DETECTION_S)
-    run("udevadm", "settle")
+    run("udevadm", "settle", f"--timeout={COLDPLUG_S}")
     file = None
     try:
         if use_file and (url := option(cmdline, "answers")):
