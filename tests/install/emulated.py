@@ -8,6 +8,7 @@ import shutil
 import socket
 import subprocess
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from lab import wait
@@ -65,8 +66,11 @@ class Machine:
         run("xorriso", "-as", "mkisofs", "-r", "-V", "HF-ANSWERS", "-o", image, file)
         return image
 
-    def power_on(self, disks, cds=(), uefi=False):
-        """The first CD comes first in the boot order. UEFI has Secure Boot, with Microsoft's keys."""
+    def power_on(self, disks, cds=(), uefi=False, runs_guests=False):
+        """The first CD comes first in the boot order. UEFI has Secure Boot, with Microsoft's keys.
+
+        Guests need the patched QEMU, which takes no screenshots.
+        """
         arguments = [
             "-nodefaults", "-machine", f"q35,smm={'on' if uefi else 'off'}", *cpu_arguments(), "-m", "2048",
             "-display", "none", "-device", "VGA", "-device", "virtio-rng-pci", "-device", "i6300esb",
@@ -88,7 +92,8 @@ class Machine:
                           "-drive", f"if=pflash,format=raw,readonly=on,file={OVMF}/OVMF_CODE_4M.secboot.fd",
                           "-drive", f"if=pflash,format=raw,file={self.variables}"]
         self.seen = self.serial.stat().st_size
-        self.process = self.lan.spawn(f"{self.name}-qemu", os.environ["HOLDFAST_QEMU"], *arguments)
+        qemu = os.environ["HOLDFAST_PATCHED_QEMU" if runs_guests else "HOLDFAST_QEMU"]
+        self.process = self.lan.spawn(f"{self.name}-qemu", qemu, *arguments)
 
     def check_power(self):
         assert self.process.poll() is None, (self.lan.results / f"{self.name}-qemu.log").read_text()
@@ -182,6 +187,7 @@ class Machine:
         return b"SecureBoot enabled" in self.try_ssh("mokutil --sb-state").stdout
 
     def keep_evidence(self):
-        self.screenshot().save(self.lan.results / f"{self.name}-failed.png")
+        with suppress(AssertionError):
+            self.screenshot().save(self.lan.results / f"{self.name}-failed.png")
         journal = self.try_ssh("journalctl --no-pager --lines 5000").stdout
         (self.lan.results / f"{self.name}-journal.log").write_bytes(journal)

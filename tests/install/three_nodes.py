@@ -75,7 +75,7 @@ def start(lan):
     else:
         keep(lan, nodes := install(lan))
     for node in nodes:
-        node.power_on([node.disk(node.name, KEPT / f"{node.name}.qcow2")])
+        node.power_on([node.disk(node.name, KEPT / f"{node.name}.qcow2")], runs_guests=True)
     wait_online(nodes[0])
     nodes[0].until("clusterctl ha arm", "")
     return nodes
