@@ -173,13 +173,17 @@ class Machine:
         def matches():
             nonlocal last
             self.check_power()
-            last = self.try_ssh(command)
+            try:
+                last = self.try_ssh(command)
+            except subprocess.TimeoutExpired as expired:
+                last = expired
+                return None
             return last.returncode == 0 and re.search(pattern, last.stdout.decode(errors="replace"))
         return wait(lambda: f"{self.name}: `{command}` prints `{pattern}`: {last}", matches, limit, 10)
 
-    def wait_for_console(self, pattern, label):
+    def wait_for_console(self, pattern, label, limit=BOOT):
         """/dev/vcs1 has the exact text of the first virtual terminal."""
-        found = self.until("cat /dev/vcs1", pattern)
+        found = self.until("cat /dev/vcs1", pattern, limit)
         self.screenshot().save(self.lan.results / f"{self.name}-{label}.png")
         return found
 

@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import socket
+import subprocess
 import tomllib
 import uuid
 from types import SimpleNamespace
@@ -12,7 +13,7 @@ import pytest
 import three_nodes
 from browser import Ui, chromium
 from emulated import BOOT, COMMAND, PASSWORD
-from lab import TOP
+from lab import TOP, wait
 from lan import BUILT, SERVER, run
 from playwright.sync_api import expect
 from screens import button, fill, press
@@ -36,6 +37,9 @@ def guest(lan, nodes):
             fill(dialog, {"Name": "data", "Type": "replicated"})
             button(dialog, "Create pool").click()
             page.wait_for_url("**/storage/data")
+            # After 30 s, the pool is created with only a warning for the nodes that are not ready.
+            for node in nodes:
+                node.until("wg show holdfast-wg peers | wc -l", "^2$")
 
             page.goto("/vms/_new")
             button(page, "URL").click()
@@ -52,7 +56,9 @@ def guest(lan, nodes):
 
 
 def ping(address):
-    run("busybox", "ping", "-c", "1", "-w", "60", address)
+    """busybox sends its one request only once, and gives up after 10 s."""
+    command = ["busybox", "ping", "-c", "1", address]
+    wait(f"{address} answers a ping", lambda: subprocess.run(command, capture_output=True).returncode == 0, 60)
 
 
 def guest_boot_id(address):

@@ -49,7 +49,8 @@ def install(lan):
     for node in others:
         node.expect(REBOOTS, BOOT + INSTALL)
     for node in others:
-        node.wait_for_console(re.escape(node.url), "banner")
+        # With Secure Boot, the boot alone can take ten minutes, and the join follows it.
+        node.wait_for_console(re.escape(node.url), "banner", 2 * BOOT)
     wait_online(first)
     return nodes
 
