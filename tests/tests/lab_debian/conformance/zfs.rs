@@ -74,10 +74,11 @@ pub(super) fn quota(site: &mut Site) -> anyhow::Result<()> {
     let pool = Driver::Zfs.provide(site)?;
     let vm = site.start(pool, plain("squeezed"), 1)?;
     site.wait_writes(&vm, 2)?;
-    // 8 MiB stay free, and the watermark is an eighth of so small a pool.
+    // 8 MiB stay free, and the watermark is an eighth of so small a pool. The quota comes first: ZFS refuses one
+    // that lacks room for 24 times the pending writes, and one record with its metadata counts as about 19 MiB.
     let squeeze = format!(
-        "zfs create -o refreservation=120M {DATASET}/filler \
-         && zfs set quota=$(($(zfs list -H -p -o used {DATASET}) + (8 << 20))) {DATASET}"
+        "zfs set quota=$(($(zfs list -H -p -o used {DATASET}) + (128 << 20))) {DATASET} \
+         && zfs create -o refreservation=120M {DATASET}/filler"
     );
     let relieve = format!("zfs set quota=none {DATASET} && zfs destroy {DATASET}/filler");
     for (line, is_paused) in [(squeeze, true), (relieve, false)] {
