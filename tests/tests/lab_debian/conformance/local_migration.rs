@@ -8,12 +8,12 @@ use tests::lab::wait_until;
 use super::backends::Driver;
 use super::refused;
 use crate::operations::migrate;
-use crate::site::{LIMIT, Site, Spec, Vm, plain};
+use crate::site::{LIMIT, Pool, Site, Spec, Vm, plain};
 
 /// A kind of pool, with shell commands for a node.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Kind {
-    driver: Driver,
+    provide: fn(&mut Site) -> anyhow::Result<Pool>,
     /// More than the pool has. Only a driver that reports where a volume has data can take terabytes.
     disk_mib: u64,
     /// Waits until the pool's accounting includes all completed writes.
@@ -26,7 +26,7 @@ pub(super) struct Kind {
 }
 
 pub(super) const LVM_THIN: Kind = Kind {
-    driver: Driver::LvmThin,
+    provide: |site| Driver::LvmThin.provide(site),
     disk_mib: 2 << 20,
     settle: "true",
     list: "lvs --noheadings -o lv_tags thin",
@@ -36,12 +36,12 @@ pub(super) const LVM_THIN: Kind = Kind {
 };
 
 pub(super) const ZFS: Kind = Kind {
-    driver: Driver::Zfs,
+    provide: super::zfs::provide_unencrypted,
     disk_mib: 512,
-    settle: "zpool sync tank",
-    list: "zfs list -H -r -t volume -o holdfast:image tank/vms",
-    fill: "zfs set quota=26M tank/vms",
-    unfill: "zfs set quota=none tank/vms",
+    settle: "zpool sync bare",
+    list: "zfs list -H -r -t volume -o holdfast:image bare/vms",
+    fill: "zfs set quota=26M bare/vms",
+    unfill: "zfs set quota=none bare/vms",
 };
 
 const DATA_MIB: u64 = 24;
@@ -62,7 +62,7 @@ fn provide_kernel(site: &Site, vm: &Vm) -> anyhow::Result<()> {
 }
 
 pub(super) fn run(site: &mut Site, kind: Kind) -> anyhow::Result<()> {
-    let pool = kind.driver.provide(site)?;
+    let pool = (kind.provide)(site)?;
     let mut vm = site.start(pool, Spec { disk_mib: kind.disk_mib, ..plain("nomad") }, 1)?;
     provide_kernel(site, &vm)?;
     let stride = (kind.disk_mib / DATA_MIB - 1) << 20;

@@ -7,7 +7,7 @@ use tests::lab::wait_until;
 use super::backends::{Driver, SECRET_FILE, store_secret};
 use super::refused;
 use super::suite::{start_from, while_writing};
-use crate::site::{LIMIT, Site, plain};
+use crate::site::{LIMIT, Pool, Site, plain};
 
 /// The zpool of each node. Before the pool exists, it has a file system and a zvol.
 const ZPOOL: &str = "tank";
@@ -23,6 +23,17 @@ pub(super) fn provide(site: &Site) -> anyhow::Result<String> {
     site.lab.numbers().into_iter().try_for_each(|node| site.sh(node, &line).map(drop))?;
     store_secret(site, "lab-zfs-passphrase")?;
     Ok(format!("--kind zfs --dataset {DATASET} --key-file {SECRET_FILE}"))
+}
+
+/// A pool without encryption, for scenarios that write much. Emulated nodes lack AES and carry-less multiplication, so
+/// flushing a migrated disk to an encrypted dataset could exceed the migration's stall limit.
+pub(super) fn provide_unencrypted(site: &mut Site) -> anyhow::Result<Pool> {
+    let line = "modprobe zfs && { zpool list bare || { truncate -s 512M /var/tmp/bare.img \
+                && zpool create -m none bare /var/tmp/bare.img && sync; }; }";
+    site.lab.numbers().into_iter().try_for_each(|node| site.sh(node, line).map(drop))?;
+    let pool = Pool::Block("bare");
+    site.create_pool(pool, &["--kind", "zfs", "--dataset", "bare/vms"])?;
+    Ok(pool)
 }
 
 /// The pool's dataset is empty and encrypted, and the others still exist.
