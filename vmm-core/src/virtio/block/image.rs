@@ -17,6 +17,7 @@ mod pages;
 mod parts;
 mod qcow2;
 mod read;
+mod reconnect;
 mod sparse;
 mod transfer;
 mod versions;
@@ -39,6 +40,7 @@ use self::dirty::Dirty;
 use self::discard::Provisioning;
 pub use self::error::ImageError;
 use self::lock::Locking;
+pub(super) use self::lock::SMB_MAGICS;
 pub use self::lock::{FencedLock, LockHolder, Writer};
 use self::losses::Losses;
 use self::qcow2::Qcow2;
@@ -431,7 +433,7 @@ impl Image {
         if self.readonly || self.is_another_nodes_device() {
             Ok(())
         } else {
-            self.dirty.flush(|| self.heed(|| self.file.sync_data()))
+            self.dirty.flush(|| self.heed(|| reconnect::sync_data(&self.file)))
         }
     }
 

@@ -1,4 +1,4 @@
-//! Opening images that may be on NFS.
+//! Opening images that may be on NFS or SMB.
 //!
 //! An NFS 4 server may delegate an open file to its client. If that client dies, other clients
 //! cannot open the file until the server's lease time (90 s by default) has passed. Linux declines
@@ -13,20 +13,26 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use super::image::SMB_MAGICS;
+
 /// Opens a file for ordinary buffered I/O; on NFS, without accepting a delegation. `options` must
 /// have no custom flags.
 ///
 /// Other file systems never see `O_DIRECT`: some refuse it, and some go on requiring aligned I/O
 /// after the flag is cleared.
 ///
+/// On SMB every write is durable when it returns. The client does not notice that a server has
+/// restarted and lost unflushed writes, and it ignores `RWF_DSYNC` on a mount without a cache.
+///
 /// # Errors
 /// Those of open(2).
 pub fn open_undelegated(options: &OpenOptions, path: &Path) -> io::Result<File> {
-    let on_nfs = is_on_nfs(path).or_else(|error| path.parent().map_or(Err(error), is_on_nfs));
-    if on_nfs.unwrap_or(false) {
-        open_direct_then_buffered(options, path)
-    } else {
-        options.open(path)
+    match magic(path).or_else(|error| path.parent().map_or(Err(error), magic)) {
+        Ok(libc::NFS_SUPER_MAGIC) => open_direct_then_buffered(options, path),
+        Ok(found) if SMB_MAGICS.contains(&found) => {
+            options.clone().custom_flags(libc::O_DSYNC).open(path)
+        }
+        _ => options.open(path),
     }
 }
 
@@ -45,18 +51,19 @@ fn open_direct_then_buffered(options: &OpenOptions, path: &Path) -> io::Result<F
 /// # Errors
 /// Those of statfs(2).
 pub fn is_on_nfs(path: &Path) -> io::Result<bool> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: `path` is a C string that outlives the call, and `found` has room for the result.
-    reports_nfs(|found| unsafe { libc::statfs(path.as_ptr(), found) })
+    Ok(magic(path)? == libc::NFS_SUPER_MAGIC)
 }
 
-fn reports_nfs(statfs: impl FnOnce(*mut libc::statfs) -> libc::c_int) -> io::Result<bool> {
+/// The type of the file system that holds `path`.
+fn magic(path: &Path) -> io::Result<libc::c_long> {
+    let path = CString::new(path.as_os_str().as_bytes())?;
     let mut found = MaybeUninit::<libc::statfs>::zeroed();
-    if statfs(found.as_mut_ptr()) != 0 {
+    // SAFETY: `path` is a C string that outlives the call, and `found` has room for the result.
+    if unsafe { libc::statfs(path.as_ptr(), found.as_mut_ptr()) } != 0 {
         return Err(io::Error::last_os_error());
     }
     // SAFETY: the structure holds only integers, and was zeroed.
-    Ok(unsafe { found.assume_init() }.f_type == libc::NFS_SUPER_MAGIC)
+    Ok(unsafe { found.assume_init() }.f_type)
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ const BYTES_START: i64 = 1 << 62;
 const TAG_BITS: u32 = 28;
 
 /// SMB enforces locks: a shared one would block its own holder's writes. CIFS and SMB2 in `linux/magic.h`.
-pub(super) const SMB_MAGICS: [libc::c_long; 2] = [0xFF53_4D42, 0xFE53_4D42];
+pub(crate) const SMB_MAGICS: [libc::c_long; 2] = [0xFF53_4D42, 0xFE53_4D42];
 
 /// The lock of a fenced generation of the same VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
