@@ -137,6 +137,22 @@ def test_apt_refuses_an_altered_index_and_it_is_never_signed(site):
     refused(site.publish(), "InRelease is damaged")
 
 
+def test_a_missing_index_is_refused_with_a_remedy_that_works(site):
+    package = site.build("holdfast", "1.0")
+    ok(site.publish("--url", site.url, package))
+    shutil.rmtree(site.root / "dists/stable/main/binary-amd64/by-hash")
+    refused(site.publish(), "is missing", "from a backup", "add all packages again with --url")
+    shutil.rmtree(site.root / "dists")
+    assert "holdfast 1.0" in ok(site.publish("--url", site.url, package))
+
+
+def test_a_refused_withdrawal_lists_the_versions(site):
+    ok(site.publish("--url", site.url, site.build("holdfast", "1.0"), site.build("guest", "1.1")))
+    refused(site.publish("--withdraw", "holdfast=1.1"), "cannot withdraw", "guest=1.1", "holdfast=1.0")
+    refused(site.publish("--withdraw", f"{KEYRING}=1"), "cannot withdraw")
+    assert ok(site.publish("--withdraw", "holdfast=1.0", "--withdraw", "guest=1.1")).strip() == f"{KEYRING} 1 all"
+
+
 def test_a_refused_run_changes_nothing(site, gpg, tmp_path):
     first = site.build("holdfast", "1.0")
     refused(site.publish(first), "needs --url")
