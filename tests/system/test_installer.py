@@ -73,6 +73,11 @@ def test_answers_are_read_as_editors_save_them(tmp_path):
     ('"prod"', "prod", "line 12: Invalid value"),
     ('"prod"', "“prod”", "line 12: .*typographic quotes"),
     ('"prod"', '"""prod', "line 12: Unterminated"),
+    ("#1", r"C:\users", "line 3: Invalid hex value.*single quotes"),
+    ("#1", r"C:\temp", "line 3: .*invisible characters.*single quotes"),
+    ("hostname", "fqdn", "line 1: .*Proxmox.*`hostname`"),
+    ("hostname", "[global]\nfqdn", "line 1: .*Proxmox.*`hostname`"),
+    ("address", "cidr", "line 8: .*Proxmox.*`address`"),
     ("gateway", "gatway", r"line 9: unknown key .*`gateway` under \[network\]"),
     ("[disks]", '[disks]\ntimezone = "UTC"', "line 14: .*before the first table"),
     ("[disks]", '[disks]\nerase = "no"', "line 14: .*true or false"),
@@ -91,6 +96,32 @@ def test_a_bad_answer_names_its_line(old, new, message):
     with pytest.raises(Failure, match=f"(?s)^answers.toml, {message}") as it:
         planned("", A, text=ANSWERS.replace(old, new).replace("\n", "\r\n"))
     assert "päss" not in str(it.value) and "hf1-" not in str(it.value)
+
+
+def test_check_finds_the_mistakes_that_need_no_machine(tmp_path):
+    def check(text, **more):
+        (tmp_path / "answers.toml").write_text(text)
+        return call(DEPLOY / "installer/holdfast-setup", "check", tmp_path / "answers.toml", **more)
+    refused(check(f'timezone = "Europe/Berln"\n{ANSWERS}'), "line 1: there is no time zone")
+    refused(check(ANSWERS + 'use = ["SER-A", "ser-a"]'), "line 14: `use` names one disk twice")
+    assert "warning" not in ok(check(ANSWERS))
+    assert "no name server" in ok(check(ANSWERS.replace("dns =", "# dns =")))
+    without_zones = {**os.environ, "PYTHONTZPATH": ""}
+    assert "install tzdata" in ok(check(f'timezone = "Europe/Berlin"\n{ANSWERS}', env=without_zones))
+
+
+def test_the_summary_warns_of_a_static_address_without_dns():
+    static = ANSWERS.replace("dns =", "# dns =")
+    dhcp = static.replace("192.0.2.11/24", "dhcp").replace("gateway =", "# gateway =")
+    warned = ["no name server" in planned("", A, text=text).summary() for text in (static, dhcp, ANSWERS)]
+    assert warned == [True, False, False]
+
+
+def test_the_banners_join_command_runs_one_ssh_at_a_time():
+    shown = banner.issue(banner.alone("2001:db8:1111:2222:3333:4444:5555:6666"))
+    command = re.search(r"(?s)run:\n(.*)\nTo create", shown)[1]
+    ssh = 'ssh() { if [ "$4" = token ]; then sleep 0.1; echo 1 >&2; echo hf1-x; else echo 2 $4 $5 >&2; cat >&2; fi; }'
+    assert call("sh", "-c", f"exec 2>&1; {ssh}\n{command}").stdout == "1\n2 join -\nhf1-x\n"
 
 
 class Scripted(Screen):
@@ -305,7 +336,7 @@ def test_the_first_boot_forms_a_cluster_and_shows_a_failed_join(nodes, monkeypat
     text, done = setup.step("192.0.2.2")
     shown = banner.issue(text)
     assert not done and "cannot join the cluster" in shown and wrong not in shown
-    assert "clusterctl cluster token create |\n    ssh root@192.0.2.2 clusterctl cluster join -" in shown
+    assert 'echo "$token" |\n    ssh root@192.0.2.2 clusterctl cluster join -' in shown
 
     answers = planned("", A, text=ANSWERS.replace('create = "prod"', f'join = "{token}"'))
     assert second.url in finish(boot(second, **json.loads(target.private_files(answers)[target.PENDING])))

@@ -39,6 +39,11 @@ class Answers:
     create: str = ""
     join: str = ""
 
+    def warnings(self) -> list[str]:
+        if self.address != "dhcp" and not self.dns:
+            return ["without `dns`, the node has no name server for updates and NTP"]
+        return []
+
 
 def text(value: object) -> str:
     if not isinstance(value, str):
@@ -154,6 +159,15 @@ KEYS: dict[str, Callable[[object], object]] = {
     "cluster.join": token,
 }
 TABLES = {key.partition(".")[0] for key in KEYS if "." in key}
+# What replaces the keys at which an answers file of Proxmox fails first.
+PROXMOX_KEYS = {
+    "global": "set `hostname` (for `fqdn`), `timezone` and `keyboard` before the first table",
+    "fqdn": "set `hostname` before the first table",
+    "source": 'set `address` under [network] to "dhcp" or "192.0.2.11/24"',
+    "cidr": "set `address` under [network]",
+    "disk-setup": "name the disks in `use` under [disks]",
+}
+BACKSLASH_HINT = "In double quotes, a backslash starts an escape: put the value in single quotes"
 
 
 def flattened(document: dict[str, Any]) -> Iterator[tuple[str, object]]:
@@ -167,6 +181,8 @@ def flattened(document: dict[str, Any]) -> Iterator[tuple[str, object]]:
 def checked(key: str, value: object) -> object:
     if key in TABLES:
         raise Failure(f"`{key}` must be a table: write [{key}] on a line of its own", key)
+    if remedy := PROXMOX_KEYS.get(key.rpartition(".")[2]):
+        raise Failure(f"unknown key {key!a}: this format differs from Proxmox's: {remedy}", key)
     if key not in KEYS:
         names = {known.rpartition(".")[2]: known for known in [*KEYS, *TABLES]}
         close = [names[name] for name in difflib.get_close_matches(key.rpartition(".")[2].lower(), names, 1)]
@@ -207,6 +223,8 @@ def from_values(values: dict[str, object]) -> Answers:
         raise Failure("set `create` or `join`, not both", "cluster.join")
     if len(answers.use) > 2:
         raise Failure("name one disk, or two for a mirror", "disks.use")
+    if len({name.lower() for name in answers.use}) < len(answers.use):
+        raise Failure("`use` names one disk twice: name two different disks for a mirror", "disks.use")
     if answers.erase and not answers.use:
         raise Failure("`erase` applies only to disks that `use` names", "disks.erase")
     check_gateway(answers.address, answers.gateway)
@@ -236,6 +254,8 @@ class AnswersFile:
             place = re.search(r" \(at (?:line (\d+)|end).*", str(error))
             line = int(place[1]) if place and place[1] else self.line_of("")
             hint = 'Write key = "value", and set each key once'
+            if self.has_escape(line):
+                hint = BACKSLASH_HINT
             if re.search("[\u2018-\u201e\u00a0]", self.lines[line - 1]):
                 hint = "Replace the typographic quotes or non-breaking spaces with plain ones"
             cause = str(error)[:place.start()] if place else "Invalid value"
@@ -246,8 +266,14 @@ class AnswersFile:
             raise self.located(failure) from None
 
     def located(self, failure: Failure) -> Failure:
-        line = failure.key and self.line_of(failure.key)
-        return Failure(f"{self.name}, line {line}: {failure}" if line else f"{self.name}: {failure}")
+        line = self.line_of(failure.key) if failure.key else 0
+        if not line:
+            return Failure(f"{self.name}: {failure}")
+        hint = f". {BACKSLASH_HINT}" if self.has_escape(line) else ""
+        return Failure(f"{self.name}, line {line}: {failure}{hint}")
+
+    def has_escape(self, line: int) -> bool:
+        return bool(re.match(r'[^=#]*=\s*"[^"]*\\', self.lines[line - 1]))
 
     def line_of(self, key: str) -> int:
         """Where a key begins, or else where the text stops being TOML, or else 0. tomllib keeps no positions."""

@@ -8,7 +8,9 @@ from typing import Any
 from .system import log, write
 
 ISSUE = Path("/etc/issue.d/holdfast.issue")
-ADD_NODE = "  ssh root@MEMBER clusterctl cluster token create |\n    ssh root@{0} clusterctl cluster join -"
+# In one pipeline, both ssh would ask for a password at once. The last line has room for an IPv6 address.
+ADD_NODE = ("  token=$(ssh root@MEMBER clusterctl cluster token create)\n"
+            '  echo "$token" |\n    ssh root@{0} clusterctl cluster join -')
 
 
 def member(cluster: str, web: dict[str, Any]) -> str:

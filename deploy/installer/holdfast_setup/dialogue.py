@@ -79,7 +79,7 @@ class Dialogue:
 
     def timezone(self) -> None:
         self.ask("timezone", "Time zone", "Time zone, such as Europe/Berlin or America/New_York:", "UTC",
-                 check=lambda name: plan.check_timezone(name, self.machine))
+                 check=lambda name: plan.check_timezone(name, self.machine.timezones))
 
     def network(self) -> None:
         nics = {nic.name: str(nic) for nic in sorted(self.machine.nics, key=lambda nic: not nic.has_link)}

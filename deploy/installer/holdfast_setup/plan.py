@@ -1,6 +1,6 @@
 """Decides what to install where. Every refusal happens here, before anything is written."""
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass
 
 from .answers import Answers
@@ -49,7 +49,8 @@ class Plan:
             + (", mirrored" if self.is_mirror else ""),
             f"Host     {answers.hostname}",
             f"Network  {answers.address} on {self.nic.name}" + (f", VLAN {answers.vlan}" if answers.vlan else ""),
-            f"Cluster  {cluster}"])
+            f"Cluster  {cluster}",
+            *(f"Warning  {warning}" for warning in answers.warnings())])
 
 
 def listing(title: str, things: Iterable[object]) -> str:
@@ -106,8 +107,8 @@ def choose_nic(name: str, nics: tuple[Nic, ...]) -> Nic:
                   "network.interface" if name else "network")
 
 
-def check_timezone(name: str, machine: Machine) -> None:
-    if name not in machine.timezones:
+def check_timezone(name: str, timezones: Container[str]) -> None:
+    if name not in timezones:
         raise Failure(f"there is no time zone `{name}`: give one such as Europe/Berlin", "timezone")
 
 
@@ -130,6 +131,6 @@ def make(answers: Answers, machine: Machine, confirmed: bool = False, reinstall:
     if free_mib - system_mib < POOL_MIN_GIB << 10:
         raise Failure(f"the pools need {POOL_MIN_GIB} GiB: set `system_gib` to at most "
                       f"{(free_mib >> 10) - POOL_MIN_GIB}", "disks.system_gib")
-    check_timezone(answers.timezone, machine)
+    check_timezone(answers.timezone, machine.timezones)
     check_keyboard(answers.keyboard, machine)
     return Plan(answers, chosen, system_mib, free_mib - system_mib, choose_nic(answers.interface, machine.nics))
