@@ -16,6 +16,10 @@ pub fn bridged(host: &Host, port: &str, name: &str, vlan_aware: bool) -> Result<
         let cause = format!("there is no interface `{}`", port.escape_debug());
         return refuse(cause, "see `clusterctl node network show`");
     };
+    if link.kind() == "bridge" {
+        let remedy = format!("use it with `clusterctl network create NAME --bridge {port}`");
+        return refuse(format!("`{port}` is already a bridge"), remedy);
+    }
     if let Some((master, _)) = document.master_of(port) {
         return refuse(format!("`{port}` is already a port of `{master}`"), "use that interface");
     }

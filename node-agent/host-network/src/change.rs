@@ -84,6 +84,13 @@ impl Change {
             notes
                 .push("without systemd-resolved, DHCP does not update /etc/resolv.conf".to_owned());
         }
+        if has_dns(host, &old) && !has_dns(host, &new) {
+            notes.push(
+                "this removes the document's last DNS server: add `dns` to an interface, or the \
+                 node may stop resolving names"
+                    .to_owned(),
+            );
+        }
 
         let adopted: Vec<String> = adopted.into_iter().cloned().collect();
         let lists = [
@@ -102,6 +109,12 @@ impl Change {
         files.extend(permanent.into_iter().map(|(path, text)| (format!("permanent{path}"), text)));
         Ok(Self { document, notes, files })
     }
+}
+
+/// Whether the document gives the host a DNS server. One from DHCP needs systemd-resolved.
+fn has_dns(host: &Host, document: &Document) -> bool {
+    let uses_leases = host.resolver == Resolver::Resolved;
+    document.interfaces.values().any(|it| !it.dns.is_empty() || (it.dhcp && uses_leases))
 }
 
 /// A bridge or bond keeps its MAC address, or gets that of its first NIC. networkd would invent one.
@@ -222,7 +235,10 @@ fn check_own_address(
     };
     if host.links.iter().any(is_affected) && !new.interfaces.values().any(may_have) {
         let cause = format!("the document lacks {own}, at which the cluster reaches this node");
-        return refuse(cause, "keep that address until the node advertises another");
+        let remedy = "keep it beside the new address, set `advertise` in \
+                      /etc/holdfast/node-agent.toml to the new one, restart the agent, and then \
+                      remove it";
+        return refuse(cause, remedy);
     }
     Ok(())
 }

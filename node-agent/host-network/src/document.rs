@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{Refusal, refuse, validate};
 
@@ -47,7 +47,7 @@ pub struct Interface {
     pub kind: Kind,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "ids_and_ranges")]
     pub vlans: Vec<String>,
     pub mode: Option<String>,
     pub parent: Option<String>,
@@ -148,6 +148,21 @@ impl Document {
         }
         all
     }
+}
+
+/// Reads `[10, "20-29"]`. IDs become strings, so the stored document has only one form.
+fn ids_and_ranges<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a VLAN ID, or a range in quotes")]
+    enum Entry {
+        Id(i64),
+        Text(String),
+    }
+    let texts = Vec::<Entry>::deserialize(from)?.into_iter().map(|entry| match entry {
+        Entry::Id(id) => id.to_string(),
+        Entry::Text(text) => text,
+    });
+    Ok(texts.collect())
 }
 
 /// Without a sign or leading zeros: networkd may read `020` as octal.

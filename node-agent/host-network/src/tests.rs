@@ -144,7 +144,10 @@ fn mistakes_are_named() {
         ("'eno3'", "'a;b'", "a name has"),
         ("'eno3'", "'eno2'", "port twice"),
         ("['bond0']", "['san']", "cannot be on top of `san`"),
-        ("802.3ad", "fast", "needs `ports` and a `mode`"),
+        ("802.3ad", "fast", "`fast` is not a bond mode; the modes are active-backup"),
+        ("802.3ad", "lacp", "`lacp` is not a bond mode; LACP is `802.3ad`"),
+        ("mode = '802.3ad', ", "", "needs `ports` and a `mode`"),
+        ("'10-29'", "20, 4095", "from 2 to 4094"),
         ("id = 20", "id = 30", "not among the `vlans`"),
         ("id = 20", "id = 20, mtu = 9100", "MTU is larger"),
         ("10.0.0.9", "10.0.1.9", "not in the subnet"),
@@ -182,4 +185,36 @@ fn the_node_keeps_its_address() {
     let document = Document::parse("interfaces.eno1.addresses = ['192.0.2.7/24']").unwrap();
     assert_has(&check_applied(&host, &document, own).unwrap_err(), &["192.0.2.7"]);
     assert_has(&Change::plan(&host, document, own).unwrap_err().cause, &["lacks 192.0.2.1"]);
+}
+
+#[test]
+fn vlan_ids_can_be_integers() {
+    let document = Document::parse(&STACK.replace("'10-29'", "10, 20, '30-39'")).unwrap();
+    assert_eq!(document.interfaces["br1"].vlans, ["10", "20", "30-39"]);
+}
+
+#[test]
+fn a_bridge_is_not_bridged_again() {
+    let host = host(false, &[], &[link(5, "br0", Some("bridge"), None)]);
+    for name in ["br0", "br1"] {
+        assert_has(&bridged(&host, "br0", name, true).unwrap_err().cause, &["already a bridge"]);
+    }
+}
+
+#[test]
+fn the_loss_of_the_last_dns_server_is_noted() {
+    let (none, fixed, leased) = ("", "dns = ['192.0.2.53']", "dhcp = true");
+    let text = |keys: &str| format!("[interfaces.eno1]\naddresses = ['192.0.2.1/24']\n{keys}");
+    for (old, new, is_noted) in [
+        (fixed, none, true),
+        (leased, none, true),
+        (fixed, fixed, false),
+        (fixed, leased, false),
+        (none, none, false),
+    ] {
+        let mut host = host(false, &[(DOCUMENT, text(old).as_str())], &[]);
+        host.resolver = Resolver::Resolved;
+        let notes = Change::plan(&host, Document::parse(&text(new)).unwrap(), None).unwrap().notes;
+        assert_eq!(notes.iter().any(|it| it.contains("last DNS")), is_noted, "{old} to {new}");
+    }
 }

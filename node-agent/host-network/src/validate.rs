@@ -50,9 +50,16 @@ fn keys(name: &str, it: &Interface) -> Result<(), String> {
     require(has_ports || it.mac.is_none(), "only a bridge or a bond has `mac`")?;
     require(it.kind == Kind::Bridge || it.vlans.is_empty(), "only a bridge has `vlans`")?;
     require(is_bond || it.mode.is_none(), "only a bond has `mode`")?;
+    if let Some(mode) = it.mode.as_deref().filter(|mode| !BOND_MODES.contains(mode)) {
+        let modes = if mode.eq_ignore_ascii_case("lacp") {
+            "LACP is `802.3ad`".to_owned()
+        } else {
+            format!("the modes are {}", BOND_MODES.join(", "))
+        };
+        return Err(format!("`{}` is not a bond mode; {modes}", mode.escape_debug()));
+    }
     require(
-        !is_bond
-            || (!it.ports.is_empty() && BOND_MODES.iter().any(|m| it.mode.as_deref() == Some(*m))),
+        !is_bond || (!it.ports.is_empty() && it.mode.is_some()),
         format!("a bond needs `ports` and a `mode`: {}", BOND_MODES.join(", ")),
     )?;
     require(

@@ -7,6 +7,7 @@ use clap::Subcommand;
 use proto::v1;
 use proto::v1::host_networks_client::HostNetworksClient;
 
+use crate::args::Format;
 use crate::connect::Session;
 use crate::failure::Failure;
 use crate::input;
@@ -109,6 +110,14 @@ pub(super) async fn run(session: &Session, command: Command) -> Result<(), Failu
         Command::Show { target, document } => {
             let shown =
                 session.call("show the node's network", client.show(target.request())).await?;
+            if document && shown.document.is_empty() && format == Format::Table {
+                eprintln!(
+                    "{} has no network document yet. Create one with `clusterctl node network \
+                     bridge` or `apply`",
+                    shown.node
+                );
+                return Ok(());
+            }
             output::print(
                 format,
                 &shown,
