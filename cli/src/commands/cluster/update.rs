@@ -15,9 +15,9 @@ use crate::terminal::confirmed;
 use crate::wait::interrupt;
 
 pub(super) const AFTER_HELP: &str = "\
-Each node in turn is drained, updated with apt, rebooted if needed, checked and resumed. The next node
-begins when all replicated disks are in sync. The update halts at the first failure; run the command
-again to continue. It keeps running if you interrupt the command.
+Each node in turn is drained, updated with apt, rebooted if needed, checked and resumed. The next \
+node begins when all replicated disks are in sync. The update halts at the first failure; run the \
+command again to continue. It keeps running if you interrupt the command.
 
 Examples:
   clusterctl cluster update --dry-run
@@ -35,7 +35,7 @@ const RECONNECT_LIMIT: Duration = Duration::from_secs(30 * 60);
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
-    /// Only show the pending updates and the VMs that would stop
+    /// Only show the pending updates and the VMs that would stop. Exit with 4 if there is an obstacle
     #[arg(long)]
     dry_run: bool,
     /// When to reboot a node. With `never`, nodes are not drained either
@@ -101,19 +101,21 @@ async fn start(session: &Session, args: Args) -> Result<(), Failure> {
     let plan = session.call_within(CHECK_LIMIT, "check for updates", client.check(request)).await?;
     let count = plan.nodes.iter().filter(|node| node.included).count();
     let is_known = plan.nodes.iter().all(|node| node.error.is_empty());
-    if args.dry_run || count == 0 && is_known {
+    if args.dry_run {
+        output::print(format, &plan, plan_table)?;
+        return check_obstacles(&plan);
+    }
+    if count == 0 && is_known {
         return output::print(format, &plan, plan_table);
     }
     if format == Format::Table {
         output::line(&plan_table(&plan))?;
     }
-    let refused = Failure::new(Exit::Refused, format!("cannot {what}"));
-    if !plan.obstacles.is_empty() {
-        return Err(refused.why(printable(&plan.obstacles.join("; "))).reason(Reason::WrongState));
-    }
+    check_obstacles(&plan)?;
     let stop_vms: Vec<String> = plan.vms.iter().map(|it| it.vm.clone()).collect();
     if !stop_vms.is_empty() && !args.stop_vms {
-        let refused = refused.why(format!("it would stop {}", stop_vms.join(", ")));
+        let refused = Failure::new(Exit::Refused, format!("cannot {what}"))
+            .why(format!("it would stop {}", stop_vms.join(", ")));
         let remedy = "move these VMs first, or pass --stop-vms or --reboot never";
         return Err(refused.remedy(remedy).reason(Reason::NotMigratable));
     }
@@ -126,6 +128,15 @@ async fn start(session: &Session, args: Args) -> Result<(), Failure> {
         return output::print(format, &update, status_table);
     }
     follow(session, update).await
+}
+
+fn check_obstacles(plan: &v1::ClusterUpdatePlan) -> Result<(), Failure> {
+    if plan.obstacles.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::Refused, "cannot update the cluster")
+        .why(printable(&plan.obstacles.join("; ")))
+        .reason(Reason::WrongState))
 }
 
 async fn follow(session: &Session, update: v1::ClusterUpdate) -> Result<(), Failure> {
@@ -203,7 +214,8 @@ fn plan_table(plan: &v1::ClusterUpdatePlan) -> String {
             (true, false) => "update",
             (false, _) => "none",
         };
-        let count = node.packages.len().to_string();
+        let count =
+            if node.error.is_empty() { node.packages.len().to_string() } else { "-".to_owned() };
         [node.node.clone(), count, action.to_owned(), or_dash(&node.reboot_reason)]
     });
     parts.push(output::columns(["NODE", "UPDATES", "ACTION", "NEEDS A REBOOT FOR"], rows));
@@ -238,4 +250,25 @@ fn status_table(update: &v1::ClusterUpdate) -> String {
     let rows =
         update.nodes.iter().map(|it| [it.node.clone(), it.step.clone(), output::yes(it.rebooted)]);
     format!("{}\n\n{summary}", output::columns(["NODE", "STEP", "REBOOTED"], rows).trim_end())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_was_not_inspected_has_no_count_and_is_an_obstacle() {
+        let node = v1::NodeUpdates {
+            node: "n2".to_owned(),
+            error: "offline".to_owned(),
+            ..Default::default()
+        };
+        let mut plan = v1::ClusterUpdatePlan { nodes: vec![node], ..Default::default() };
+        let table = plan_table(&plan);
+        let words: Vec<&str> = table.split_whitespace().collect();
+        assert!(words.join(" ").contains("n2 - unknown"), "{table}");
+        check_obstacles(&plan).unwrap();
+        plan.obstacles.push("node n2 is not online".to_owned());
+        assert_eq!(check_obstacles(&plan).unwrap_err().exit, Exit::Refused);
+    }
 }
