@@ -67,6 +67,18 @@ pub(crate) fn refuse(error: &clap::Error) -> ! {
     std::process::exit(i32::from(crate::failure::Exit::Usage.code()))
 }
 
+/// For `--kind cifs`, clap would suggest `cephfs`.
+pub(crate) fn suggest_smb(mut error: clap::Error) -> clap::Error {
+    if let Some(ContextValue::String(given)) = error.get(ContextKind::InvalidValue)
+        && let Some(ContextValue::Strings(valid)) = error.get(ContextKind::ValidValue)
+        && given.eq_ignore_ascii_case("cifs")
+        && valid.iter().any(|word| word == "smb")
+    {
+        let _ = error.insert(ContextKind::SuggestedValue, ContextValue::String("smb".to_owned()));
+    }
+    error
+}
+
 /// The right form of a network's switch whose value was given as a separate word.
 fn joined_switch(words: &[String]) -> Option<String> {
     words.iter().find(|word| *word == "network")?;

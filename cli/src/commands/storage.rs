@@ -28,14 +28,20 @@ pub(crate) enum Command {
     /// Create a storage pool
     #[command(after_help = "Examples:\n  \
         clusterctl storage create data --kind replicated\n  \
-        clusterctl storage create fast --kind replicated --disk S6B0NL0T1,S6B0NL0T2,S6B0NL0T3\n  \
-        clusterctl storage create nas --kind nfs --server nas.example.com --export /srv/vms\n  \
-        clusterctl storage create isos --kind smb --server nas.example.com --share isos --user holdfast --password-file smb.password\n  \
-        clusterctl storage create files --kind cephfs --monitors mon1,mon2 --user holdfast --key-file ceph.key\n  \
+        clusterctl storage create fast --kind replicated \\\n    \
+        --disk S6B0NL0T1,S6B0NL0T2,S6B0NL0T3\n  \
+        clusterctl storage create nas --kind nfs --server nas.example.com \\\n    \
+        --export /srv/vms\n  \
+        clusterctl storage create isos --kind smb --server nas.example.com \\\n    \
+        --share isos --user holdfast --password-file smb.password\n  \
+        clusterctl storage create files --kind cephfs --monitors mon1,mon2 \\\n    \
+        --user holdfast --key-file ceph.key\n  \
         clusterctl storage create shared --kind shared-dir --path /mnt/nas/holdfast\n  \
         clusterctl storage create local --kind local-dir --path /srv/holdfast --create\n  \
-        clusterctl storage create ceph --kind rbd --monitors mon1,mon2 --ceph-pool vms --user holdfast --key-file ceph.key\n  \
-        clusterctl storage create san --kind lvm --vg san --portal 192.0.2.9 --target iqn.2026-01.com.example:vms --lun 1\n  \
+        clusterctl storage create ceph --kind rbd --monitors mon1,mon2 \\\n    \
+        --ceph-pool vms --user holdfast --key-file ceph.key\n  \
+        clusterctl storage create san --kind lvm --vg san --portal 192.0.2.9 \\\n    \
+        --target iqn.2026-01.com.example:vms --lun 1\n  \
         clusterctl storage create thin --kind lvm-thin --vg local --thin-pool data\n  \
         clusterctl storage create tank --kind zfs --dataset tank/holdfast")]
     Create(Box<create::Create>),

@@ -113,3 +113,9 @@ fn disk_commands_send_their_arguments() {
         assert_eq!(*mock.agent.0.volume_request.lock().unwrap(), expected, "{line}");
     }
 }
+
+#[test]
+fn cifs_points_to_smb() {
+    let ran = run(&Mock::start(), "storage create p --kind cifs");
+    assert!(ran.exit == Some(2) && ran.stderr.contains("'smb'"), "{ran:?}");
+}

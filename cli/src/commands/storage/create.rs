@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use proto::documents::PoolKind;
 use proto::v1::node_disks_client::NodeDisksClient;
 use proto::v1::storage_client::StorageClient;
 use proto::{ByteSize, TimeSpan, v1};
@@ -167,7 +168,7 @@ pub(crate) enum Kind {
     Zfs,
 }
 
-impl From<Kind> for proto::documents::PoolKind {
+impl From<Kind> for PoolKind {
     fn from(kind: Kind) -> Self {
         match kind {
             Kind::LocalDir => Self::LocalDir,
@@ -186,7 +187,7 @@ impl From<Kind> for proto::documents::PoolKind {
 
 pub(super) async fn run(session: &Session, create: Create) -> Result<(), Failure> {
     let what = format!("create storage pool {}", create.name);
-    let kind = proto::documents::PoolKind::from(create.kind);
+    let kind = PoolKind::from(create.kind);
     let local_path = create.path.clone().filter(|_| matches!(create.kind, Kind::LocalDir));
     let (create_folder, overcommit_limit) = (create.create, create.overcommit_limit);
     let grant_tags = create.grant_tags.clone();
@@ -219,7 +220,8 @@ pub(super) async fn run(session: &Session, create: Create) -> Result<(), Failure
         let mut client = NodeDisksClient::new(session.channel.clone());
         session.call_within(limit, &what, client.create_pool(request)).await
     };
-    let pool = created.map_err(explain_old_agent)?;
+    let pool =
+        created.map_err(explain_old_agent).map_err(|failure| in_terms_of_flags(failure, kind))?;
     if let Some(path) = local_path {
         eprintln!("note: each node creates {path} when it first uses the pool");
     }
@@ -243,6 +245,30 @@ fn explain_old_agent(failure: Failure) -> Failure {
     failure.remedy(
         "the node runs an older version: upgrade all nodes, then run `clusterctl cluster upgrade finish`",
     )
+}
+
+/// The agent checks the pool as a part of `storage.toml`, which the user has not written.
+fn in_terms_of_flags(mut failure: Failure, kind: PoolKind) -> Failure {
+    let placed = failure.why.as_deref().and_then(|why| why.strip_prefix("line "));
+    let Some((_, why)) = placed.and_then(|rest| rest.split_once(": ")) else { return failure };
+    let why = why.to_owned();
+    let remedy = match (why.split_once(" is refused").map(|(key, _)| key), kind) {
+        (Some("`dataset`"), _) => {
+            Some("name a dataset in the zpool, such as --dataset tank/holdfast")
+        }
+        (Some("`user`"), PoolKind::Smb) => {
+            Some("for DOMAIN\\USER, use --domain DOMAIN --user USER")
+        }
+        (Some("`server`"), PoolKind::Smb) => {
+            Some("for //HOST/SHARE, use --server HOST --share SHARE")
+        }
+        (Some("`server`"), PoolKind::Nfs) => {
+            Some("for HOST:/PATH, use --server HOST --export /PATH")
+        }
+        _ => None,
+    };
+    failure.remedy = remedy.map(str::to_owned).or(failure.remedy);
+    failure.why(why)
 }
 
 fn message(create: Create, kind: &str) -> Result<v1::Pool, Failure> {
@@ -296,4 +322,27 @@ fn read_secret(file: &Path) -> Result<Vec<u8>, Failure> {
         return Err(Failure::new(Exit::Usage, what).why("it is empty"));
     }
     Ok(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::documents::{AnyDocument, DocumentKind};
+
+    use super::*;
+
+    #[test]
+    fn a_refused_value_gets_a_flag_instead_of_a_position() {
+        let smb = "kind = 'smb'\nshare = 'x'\nsecret = 's'";
+        for (kind, keys, flag) in [
+            (PoolKind::Zfs, "kind = 'zfs'\ndataset = 'tank'".to_owned(), "tank/holdfast"),
+            (PoolKind::Smb, format!("{smb}\nserver = 'nas'\nuser = 'DOM\\u'"), "--domain"),
+            (PoolKind::Smb, format!("{smb}\nserver = '//nas/x'\nuser = 'u'"), "--share"),
+        ] {
+            let text = format!("[pools.p]\npath = '/p'\n{keys}\n");
+            let error = AnyDocument::parse(DocumentKind::Storage, &text).map(drop).unwrap_err();
+            let failure = Failure::new(Exit::Usage, "cannot create").why(error.to_string());
+            let shown = in_terms_of_flags(failure, kind).to_string();
+            assert!(shown.contains("why: `") && shown.contains(flag), "{shown}");
+        }
+    }
 }
