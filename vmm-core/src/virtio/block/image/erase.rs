@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering;
 
 use super::direct::Direct;
-use super::{Image, check};
+use super::{Image, check, reconnect};
 
 /// Zeros that are written at once where nothing else makes them.
 pub(super) static ZEROS: [u8; 128 << 10] = [0; 128 << 10];
@@ -152,6 +152,8 @@ impl Image {
             // SAFETY: fallocate touches no memory of ours.
             let result = check(unsafe { libc::fallocate64(self.fd(), flags, offset, length) });
             match result {
+                // O_DSYNC does not cover fallocate, and a later flush hides a reconnect that may have lost it.
+                Ok(()) if reconnect::is_write_through(&self.file) => return self.file.sync_data(),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // NFS 4.2 checks the caller's permissions for this, not those of the open file.
                 Err(error)

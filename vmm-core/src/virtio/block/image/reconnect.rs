@@ -29,7 +29,7 @@ fn repeat(file: &File, mut flush: impl FnMut() -> io::Result<()>) -> io::Result<
     flush()
 }
 
-fn is_write_through(file: &File) -> bool {
+pub(super) fn is_write_through(file: &File) -> bool {
     // SAFETY: F_GETFL takes only numbers, and the descriptor is open.
     let flags = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETFL) };
     flags >= 0 && flags & libc::O_DSYNC != 0
