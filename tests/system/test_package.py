@@ -117,6 +117,20 @@ def test_apt_refuses_a_downgrade_that_the_earlier_agent_would_not_survive(node, 
     assert not list(node.root.glob("var/lib/holdfast*"))
 
 
+def test_an_unconfirmed_network_change_blocks_a_rollback_and_a_downgrade(node, tmp_path):
+    trial = node.root / "run/holdfast-network"
+    write(trial / "started", "")
+    earlier = build(tmp_path, "holdfast", "0.2.0", {"usr/bin/node-agent": agent("0.2.0")})
+    write(node.root / BACKUP / "usr/bin/node-agent", agent("0.2.0"))
+    refused(node.run(node.root / ROLLBACK, "--force"), "HA would stay disarmed", "node network confirm")
+    refused(node.apt("install", "--allow-downgrades", earlier), "HA would stay disarmed")
+    ok(node.apt("install", build(tmp_path, "other", "1")))
+    assert node.read("usr/bin/node-agent") == "packaged"
+
+    write(trial / "result", "confirmed\n")
+    ok(node.run(node.root / ROLLBACK))
+
+
 def test_a_hook_that_was_read_before_the_removal_blocks_nothing(node, tmp_path):
     write(tmp_path / "hook", node.read("usr/share/holdfast/apt.conf"))
     ok(node.apt("remove", "holdfast"))
