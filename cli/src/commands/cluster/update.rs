@@ -100,13 +100,9 @@ async fn start(session: &Session, args: Args) -> Result<(), Failure> {
         v1::CheckUpdatesRequest { reboot: args.reboot.clone(), no_refresh: args.no_refresh };
     let plan = session.call_within(CHECK_LIMIT, "check for updates", client.check(request)).await?;
     let count = plan.nodes.iter().filter(|node| node.included).count();
-    let is_known = plan.nodes.iter().all(|node| node.error.is_empty());
-    if args.dry_run {
+    if args.dry_run || is_up_to_date(&plan) {
         output::print(format, &plan, plan_table)?;
         return check_obstacles(&plan);
-    }
-    if count == 0 && is_known {
-        return output::print(format, &plan, plan_table);
     }
     if format == Format::Table {
         output::line(&plan_table(&plan))?;
@@ -130,8 +126,13 @@ async fn start(session: &Session, args: Args) -> Result<(), Failure> {
     follow(session, update).await
 }
 
+/// All nodes were inspected, and none has anything to do.
+fn is_up_to_date(plan: &v1::ClusterUpdatePlan) -> bool {
+    plan.nodes.iter().all(|node| !node.included && node.error.is_empty())
+}
+
 fn check_obstacles(plan: &v1::ClusterUpdatePlan) -> Result<(), Failure> {
-    if plan.obstacles.is_empty() {
+    if plan.obstacles.is_empty() || is_up_to_date(plan) {
         return Ok(());
     }
     Err(Failure::new(Exit::Refused, "cannot update the cluster")
@@ -269,6 +270,18 @@ mod tests {
         assert!(words.join(" ").contains("n2 - unknown"), "{table}");
         check_obstacles(&plan).unwrap();
         plan.obstacles.push("node n2 is not online".to_owned());
+        assert_eq!(check_obstacles(&plan).unwrap_err().exit, Exit::Refused);
+    }
+
+    #[test]
+    fn an_obstacle_counts_only_if_there_is_something_to_update() {
+        let mut plan = v1::ClusterUpdatePlan {
+            nodes: vec![v1::NodeUpdates::default()],
+            obstacles: vec!["HA is disarmed".to_owned()],
+            ..Default::default()
+        };
+        check_obstacles(&plan).unwrap();
+        plan.nodes[0].included = true;
         assert_eq!(check_obstacles(&plan).unwrap_err().exit, Exit::Refused);
     }
 }
