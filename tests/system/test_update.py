@@ -47,6 +47,27 @@ def cluster():
             yield cluster
 
 
+def test_vms_that_would_stop_are_listed_first_and_need_stop_vms(cluster):
+    cluster.ctl("node", "drain", "n2")
+    cluster.create_vm("stuck", node="n1", start=True)
+    try:
+        update = ["cluster", "update", "--reboot", "always"]
+        wait("there is no obstacle", lambda: cluster.ctl(*update, "--dry-run", check=False).returncode == 0)
+        refused = cluster.ctl(*update, "--yes", check=False)
+        assert "stuck n1 off during the reboot" in " ".join(refused.stdout.split())
+        assert refused.returncode == 4 and "it would stop stuck" in refused.stderr and "--stop-vms" in refused.stderr
+        # With the flag, only the confirmation is missing.
+        assert "--yes" in cluster.ctl(*update, "--stop-vms", check=False).stderr
+        direct = cluster.admin.post("/api/v1/cluster/update", json={"reboot": "always"})
+        assert not direct.ok and "would stop stuck" in direct.text
+        assert cluster.json("cluster", "update", "status")["state"] == "none"
+        assert cluster.json("vm", "show", "stuck")["phase"] == "started"
+    finally:
+        cluster.ctl("vm", "stop", "stuck")
+        cluster.ctl("vm", "delete", "stuck", "--yes")
+        cluster.ctl("node", "resume", "n2")
+
+
 def test_nodes_are_updated_in_turn_through_restarts_failures_and_a_new_leader(cluster, ui):
     n1, n2, witness = cluster.nodes
     write(n2, pending=HOLDFAST + KERNEL, dkms="zfs/2.3.9, 6.12-old, x86_64: installed\n", hold="yes")
