@@ -40,7 +40,7 @@ impl ProcessId {
     /// Whether it still runs (a zombie does not).
     #[must_use]
     pub fn is_alive(&self) -> bool {
-        stat(self.pid).is_some_and(|(state, start)| start == self.start_ticks && state != 'Z')
+        stat(self.pid).is_some_and(|(has_ended, start)| start == self.start_ticks && !has_ended)
     }
 
     /// Signals it, if it still is that process.
@@ -68,13 +68,15 @@ impl ProcessId {
     }
 }
 
-/// State letter and start time of a process.
-fn stat(pid: i32) -> Option<(char, u64)> {
+/// Whether a process has ended, and its start time.
+fn stat(pid: i32) -> Option<(bool, u64)> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The second field, the name, may hold anything: count from the last parenthesis.
     let mut fields = text.rsplit_once(')')?.1.split_whitespace();
-    let state = fields.next()?.chars().next()?;
-    Some((state, fields.nth(18)?.parse().ok()?))
+    let is_zombie = fields.next()? == "Z";
+    // The state is that of the first thread. The last one releases the files and their locks.
+    let threads: u32 = fields.nth(16)?.parse().ok()?;
+    Some((is_zombie && threads <= 1, fields.nth(1)?.parse().ok()?))
 }
 
 /// Set once: this program is told to end, and starts nothing any more.
