@@ -174,12 +174,12 @@ async fn discard_secret(documents: &Documents, caller: &Caller, secret: &Name) {
     }
 }
 
-/// Waits a moment for this node's mount of a new pool, so that the next command can use it.
+/// Waits for this node's mount of a new pool, so that the next command can use it. A CephFS mount may take 10 s.
 async fn await_mount(record: &PoolRecord) {
     let mounted = async {
         while storage::usage(record).await.is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    drop(tokio::time::timeout(Duration::from_secs(5), mounted).await);
+    drop(tokio::time::timeout(Duration::from_secs(20), mounted).await);
 }
