@@ -209,16 +209,9 @@ static void tpm(void)
     static const uint8_t extend[65] = {0x80, 2, 0, 0, 0, 65, 0, 0, 1, 0x82, PCR_16_WITH_EMPTY_PASSWORD, 0, 0, 0, 1, 0, 0x0b};
     int device = open_device("/dev/tpmrm0", O_RDWR);
     const uint8_t *command = reset;
-    int timeouts = 0;
     do {
         uint8_t answer[64];
-        ssize_t sent = write(device, command, command[5]);
-        /* Linux waits 750 ms, which a slow node or the downtime can exceed. The command still runs, as the PCR must show. */
-        if (sent < 0 && errno == ETIME && !timeouts++) {
-            sleep(10);
-            continue;
-        }
-        check(sent == command[5], "cannot send a command");
+        check(write(device, command, command[5]) == command[5], "cannot send a command");
         check(read(device, answer, sizeof answer) >= 10 && !memcmp(answer + 6, "\0\0\0", 4), "a command failed");
     } while (command == reset ? (command = extend, 1) : step(200));
 }
