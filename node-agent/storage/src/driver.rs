@@ -79,8 +79,14 @@ pub(crate) trait Volumes: Disks + Snapshots + Transfers + Debug + Send + Sync {
     /// Begins an upload. The volume appears only when the upload is committed.
     fn import(&self, name: &str, size_bytes: Option<u64>) -> Result<Import>;
 
-    /// Begins an upload that takes the place of an imported file.
-    fn replace(&self, name: &str) -> Result<Import>;
+    /// Puts a complete file in the place of an imported one.
+    fn replace(
+        &self,
+        name: &str,
+        staged: super::Staged,
+        kind: &str,
+        sha256: String,
+    ) -> Result<ImageInfo>;
 
     /// Creates a scratch file that an upload can take over.
     fn stage(&self) -> Result<super::Staged>;

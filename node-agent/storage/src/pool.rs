@@ -115,13 +115,19 @@ impl Pool {
         self.volumes.import(image, size_bytes)
     }
 
-    /// Begins an import that replaces an imported file in one step, when it is committed. A shared
-    /// block pool deletes the file at once. Whether a VM still needs it is the caller's to know.
+    /// Replaces an imported file in one step: a crash leaves the old file or the new one. Whether a
+    /// VM still needs the old one is the caller's to know.
     ///
     /// # Errors
     /// [`StorageError::MissingImage`], [`StorageError::Exists`] for a volume, or the system's.
-    pub fn replace(&self, image: &str) -> Result<Import, StorageError> {
-        self.volumes.replace(image)
+    pub fn replace(
+        &self,
+        image: &str,
+        staged: super::Staged,
+        kind: &str,
+        sha256: String,
+    ) -> Result<ImageInfo, StorageError> {
+        self.volumes.replace(image, staged, kind, sha256)
     }
 
     /// Creates a scratch file for `Import::commit_staged`.

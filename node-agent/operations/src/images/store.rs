@@ -250,17 +250,17 @@ impl Destination {
         staged.file().sync_all().map_err(io_failure)?;
         job.progress.check()?;
         let old = self.replaced(name, wanted)?;
-        let mut import = if let (Some(old), Some(Replace(check))) = (old, &wanted.replace) {
+        let info = if let (Some(old), Some(Replace(check))) = (old, &wanted.replace) {
             if !sha256.is_empty() && old.sha256 == sha256 {
                 return Ok(old);
             }
             check(&format!("{}/{name}", self.pool.name()))?;
-            self.pool.replace(name)?
+            self.pool.replace(name, staged, kind, sha256)?
         } else {
-            self.pool.import(name, None)?
+            let mut import = self.pool.import(name, None)?;
+            import.of_vm = wanted.of_vm && !wanted.iso;
+            import.commit_staged(staged, kind, sha256)?
         };
-        import.of_vm = wanted.of_vm && !wanted.iso;
-        let info = import.commit_staged(staged, kind, sha256)?;
         let block = self.pools.block(self.pool.name());
         if let Some(context) = block.filter(|context| context.spec.kind.is_shared()) {
             let copied = await_copies(context, info.name.clone(), info.size_bytes);

@@ -10,7 +10,7 @@ use proto_types::{Name, NodeId};
 
 use super::attachments::Turn;
 use super::files::Files;
-use super::{BlockDriver, Context, Hint, Role, User, activation};
+use super::{BlockDriver, Context, Hint, Role, User, activation, catalog};
 use crate::directory::LocalDir;
 use crate::driver::{Sequel, StorageDriver, Volumes};
 use crate::{Creator, ImageInfo, ImageKind, Import, PoolUsage, StorageError};
@@ -132,18 +132,23 @@ impl Volumes for BlockPool {
         Ok(self.files.directory.import(name, size_bytes)?.then(Box::new(imported)))
     }
 
-    fn replace(&self, name: &str) -> Result<Import> {
+    fn replace(
+        &self,
+        name: &str,
+        staged: crate::Staged,
+        kind: &str,
+        sha256: String,
+    ) -> Result<ImageInfo> {
         self.check_name(name)?;
+        let _turn = Turn::of_volume(&self.context, name)?;
         if self.driver.volume(name)?.is_some() {
             return Err(StorageError::Exists(self.context.reference(name)));
         }
-        if self.context.spec.kind.capabilities().shared {
-            // The catalog and the nodes' copies cannot change in one step.
-            self.delete(name)?;
-            return self.import(name, None);
+        if !self.context.spec.kind.capabilities().shared {
+            return self.files.directory.replace(name, staged, kind, sha256);
         }
-        let imported = Imported { pool: self.clone(), name: name.to_owned() };
-        Ok(self.files.directory.replace(name)?.then(Box::new(imported)))
+        let new = catalog::replace(&self.context, name, staged, kind, sha256)?;
+        Ok(ImageInfo::new(name, kind, new.size_bytes, &new.sha256).immutable())
     }
 
     fn stage(&self) -> Result<crate::Staged> {

@@ -220,6 +220,25 @@ async fn an_image_that_is_deleted_during_its_copy_does_not_become_a_volume() {
 }
 
 #[tokio::test]
+async fn an_upload_replaces_a_file_but_not_a_volume() {
+    for kind in ["lvm", "lvm-thin"] {
+        with_site(kind, SnapshotMode::Volume, |site| {
+            let replace = || {
+                let staged = site.pool().stage().unwrap();
+                staged.write_at(&[9; 4096], 0).unwrap();
+                site.pool().replace("a", staged, "disk", "ab".to_owned())
+            };
+            site.import("a");
+            let new = replace().unwrap();
+            assert_eq!(site.pool().images().unwrap(), [new]);
+            assert_eq!(byte_at(&site.owner.boot_disk(&site.disk("a", "")).unwrap(), 0), 9);
+            assert!(matches!(replace(), Err(StorageError::Exists(_))));
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
 async fn a_copy_removes_only_the_file_that_it_copied() {
     with_site("lvm", SnapshotMode::Volume, |site| {
         site.import("a");

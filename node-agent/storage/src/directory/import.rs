@@ -591,11 +591,10 @@ mod tests {
         let pool = Pool::initialise(&record(PoolKind::SharedDir, folder.path())).unwrap();
         let old = import(&pool, "a", &[1; 512], DISK).unwrap();
         let before = names(folder.path());
-        drop(pool.replace("a").unwrap());
-        let mut new = pool.replace("a").unwrap();
-        new.write(&[2; 1024]).unwrap();
+        let staged = pool.stage().unwrap();
+        staged.write_at(&[2; 1024], 0).unwrap();
         assert_eq!(pool.images().unwrap(), vec![old]);
-        let new = new.commit(DISK, "").unwrap();
+        let new = pool.replace("a", staged, "disk", String::new()).unwrap();
         assert_eq!(pool.images().unwrap(), vec![new]);
         assert_eq!(fs::read(folder.path().join("a")).unwrap(), [2; 1024]);
         assert_eq!(names(folder.path()), before);

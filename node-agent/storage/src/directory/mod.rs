@@ -110,9 +110,15 @@ impl Volumes for Directory {
         Import::begin(self, image, size_bytes, false)
     }
 
-    fn replace(&self, image: &str) -> Result<Import, StorageError> {
+    fn replace(
+        &self,
+        image: &str,
+        staged: Staged,
+        kind: &str,
+        sha256: String,
+    ) -> Result<ImageInfo, StorageError> {
         self.existing(image)?;
-        Import::begin(self, image, None, true)
+        Import::begin(self, image, None, true)?.commit_staged(staged, kind, sha256)
     }
 
     fn stage(&self) -> Result<Staged, StorageError> {

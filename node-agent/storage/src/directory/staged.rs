@@ -193,8 +193,8 @@ impl Staged {
         qcow2::pack_data(&self.file, &packed.file, DiskFormat::Qcow2, &mut next).map(drop)
     }
 
-    /// Gives the file a name in its directory, and takes back what [`Self::lend`] allowed.
-    pub(super) fn name(self, path: &Path) -> io::Result<File> {
+    /// Gives the file a name on its file system, and takes back what [`Self::lend`] allowed.
+    pub(crate) fn name(self, path: &Path) -> io::Result<File> {
         let metadata = self.file.metadata()?;
         if metadata.uid() != self.owner {
             fchown(&self.file, Some(self.owner), None)?;

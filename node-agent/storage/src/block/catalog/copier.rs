@@ -20,7 +20,7 @@ use tonic::Status;
 
 use super::local::Local;
 use super::serve::Chunks;
-use super::{Context, FileRecord, Result, content, key};
+use super::{Context, FileRecord, Result, content, key, replace};
 use crate::StorageError;
 use crate::directory::sparse::write_to_blank;
 
@@ -108,6 +108,9 @@ impl Copier {
         let is_wanted = name.parse::<proto_types::Name>().is_ok_and(|name| context.includes(&name));
         files.sort_by_key(|(_, record, _)| record.used_bytes);
         for (file, record, revision) in &files {
+            if local.is_being_published(&record.id) {
+                continue;
+            }
             let has = local.has(file, &record.id);
             self.record_holding(context, file, record, *revision, has)?;
             let not_before = self.attempts.get(&record.id).and_then(|it| it.not_before);
@@ -174,6 +177,10 @@ impl Copier {
             return adopt(local, file, record);
         }
         let partial = local.partial(&record.id)?;
+        if local.unnamed(&record.id).is_some() {
+            // A crash came before its installation. No other node may have this version.
+            return local.install(file, &record.id, &partial);
+        }
         check_room(local, &partial, record).inspect_err(|_| local.discard_partial(&record.id))?;
         let holders: Vec<NodeId> =
             record.holders.iter().copied().filter(|node| *node != self.me).collect();
@@ -307,6 +314,9 @@ fn delete_unpublished(context: &Context, local: &Local, known: &BTreeSet<String>
     gone.retain(|id| !known.contains(id) && !local.is_being_published(id));
     if gone.is_empty() {
         return Ok(());
+    }
+    for file in gone.iter().filter_map(|id| local.unnamed(id)) {
+        replace::abort_switch(context, &file)?;
     }
     let published = context.list::<Version>(&key(context, ""), Consistency::Linearizable)?;
     gone.retain(|id| published.iter().all(|(_, version, _)| version.id != *id));

@@ -1,15 +1,17 @@
 //! This node's copies of published files.
 //!
 //! The marker `.catalog/ID.json` says that a file is the version ID, for as long as the file's inode,
-//! size and modification time stay the same. `.catalog/ID.part` is a copy in progress.
+//! size and modification time stay the same. `.catalog/ID.part` is a copy in progress, or a complete
+//! one if the marker describes it.
 //!
-//! Never: deletes or replaces a file that has no marker, or that has changed since.
+//! Never: deletes a file that has no marker, or that has changed since. Only an upload replaces one.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use proto_internal::Reason;
@@ -17,9 +19,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Context, Result};
 use crate::directory::sync_folder;
-use crate::{ImageInfo, StorageError};
+use crate::{ImageInfo, Staged, StorageError};
 
 const STATE: &str = ".catalog";
+
+/// Keeps a new version from taking a name between the check of the old file and its deletion.
+static NAMING: Mutex<()> = Mutex::new(());
 
 /// Inode, size, and modification time in seconds and nanoseconds.
 type Identity = (u64, u64, i64, i64);
@@ -83,12 +88,38 @@ impl Local {
         sync_folder(&self.directory)
     }
 
+    fn read_marker(&self, id: &str) -> Option<Marker> {
+        serde_json::from_slice(&fs::read(self.state(id, "json")).ok()?).ok()
+    }
+
     /// The marker of a version, if its file is unchanged.
     fn marker(&self, id: &str) -> Option<Marker> {
-        let marker: Marker =
-            serde_json::from_slice(&fs::read(self.state(id, "json")).ok()?).ok()?;
+        let marker = self.read_marker(id)?;
         let found = fs::symlink_metadata(self.path(&marker.file).ok()?).ok()?;
         (identity(&found) == marker.identity).then_some(marker)
+    }
+
+    /// The name that a version is to get, if its copy is complete but not installed.
+    pub(super) fn unnamed(&self, id: &str) -> Option<String> {
+        let marker = self.read_marker(id)?;
+        let found = fs::symlink_metadata(self.state(id, "part")).ok()?;
+        (identity(&found) == marker.identity).then_some(marker.file)
+    }
+
+    /// Makes a marked upload the durable copy of the version `id`, without installing it.
+    pub(super) fn keep_unnamed(&self, id: &str, staged: Staged) -> Result<()> {
+        let path = self.state(id, "part");
+        staged.name(&path).map_err(StorageError::io("naming", &path))?;
+        sync_folder(&self.directory.join(STATE))
+    }
+
+    /// Installs the copy of [`Self::keep_unnamed`] in place of the image `file`.
+    pub(super) fn install_over(&self, file: &str, id: &str) -> Result<()> {
+        let _naming = NAMING.lock().unwrap_or_else(PoisonError::into_inner);
+        let to = self.path(file)?;
+        ImageInfo::forget(&self.directory, file);
+        fs::rename(self.state(id, "part"), &to).map_err(StorageError::io("naming", &to))?;
+        sync_folder(&self.directory)
     }
 
     /// Whether `file` is a complete copy of the version `id`.
@@ -158,13 +189,14 @@ impl Local {
         entries.filter_map(id).collect()
     }
 
-    /// Whether `publish` has marked this version and may still commit its record.
+    /// Whether `publish` or `replace` has marked this version, and has not finished.
     pub(super) fn is_being_published(&self, id: &str) -> bool {
         File::open(self.state(id, "json")).is_ok_and(|marker| marker.try_lock().is_err())
     }
 
     /// Forgets a version, and deletes its file if this pool made it.
     pub(super) fn discard(&self, id: &str) -> Result<()> {
+        let _naming = NAMING.lock().unwrap_or_else(PoisonError::into_inner);
         let is_own = |marker: &Marker| marker.made_by.as_ref() == Some(&self.owner);
         if let Some(marker) = self.marker(id).filter(is_own) {
             let path = self.path(&marker.file)?;

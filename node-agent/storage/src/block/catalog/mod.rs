@@ -2,16 +2,18 @@
 //!
 //! A published file never changes. A file that is published again under the same name has another id.
 //! `local.rs` knows which version each local file is, `copier.rs` makes this node's directory match
-//! the catalog, and `serve.rs` sends files to other nodes.
+//! the catalog, `serve.rs` sends files to other nodes, and `replace.rs` publishes a new version.
 
 mod content;
 mod copier;
 mod local;
+mod replace;
 mod serve;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -23,6 +25,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 pub use copier::{Copier, problem};
+pub(super) use replace::replace;
 pub use serve::read_file;
 
 use self::local::Local;
@@ -58,6 +61,26 @@ pub struct FileRecord {
 }
 
 impl FileRecord {
+    /// A new version that only this node has. Reads all of `file`.
+    fn of(
+        context: &Context,
+        file: &File,
+        (kind, sha256): (String, String),
+        creator: Option<Creator>,
+    ) -> std::io::Result<Self> {
+        let summary = content::summarize(file)?;
+        Ok(Self {
+            id: Creator::new_id(creator),
+            size_bytes: summary.size_bytes,
+            used_bytes: summary.used_bytes,
+            kind,
+            sha256,
+            checksum: summary.checksum,
+            holders: BTreeSet::from([context.me()]),
+            unknown: Unknown::default(),
+        })
+    }
+
     fn json(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default()
     }
@@ -71,20 +94,11 @@ fn key(context: &Context, file: &str) -> String {
 pub fn publish(context: &Context, file: &str) -> Result<FileRecord> {
     let local = Local::of(context);
     let (path, opened) = (local.path(file)?, local.open(file)?);
-    let summary = content::summarize(&opened).map_err(StorageError::io("reading", &path))?;
     let info = ImageInfo::read(local.directory(), file).filter(|_| !file.contains('/'));
-    let origin = info.as_ref().and_then(|info| info.origin);
-    let (kind, sha256) = info.map(|info| (info.kind, info.sha256)).unwrap_or_default();
-    let record = FileRecord {
-        id: Creator::new_id(origin.map(|origin| origin.creator)),
-        size_bytes: summary.size_bytes,
-        used_bytes: summary.used_bytes,
-        kind,
-        sha256,
-        checksum: summary.checksum,
-        holders: BTreeSet::from([context.me()]),
-        unknown: Unknown::default(),
-    };
+    let creator = info.as_ref().and_then(|info| info.origin).map(|origin| origin.creator);
+    let described = info.map(|info| (info.kind, info.sha256)).unwrap_or_default();
+    let record = FileRecord::of(context, &opened, described, creator)
+        .map_err(StorageError::io("reading", &path))?;
     // Until the record exists, only this lock keeps the copier from deleting the file.
     let _publishing = local.mark(file, &record.id, &opened, true)?;
     let key = key(context, file);

@@ -10,6 +10,7 @@ use cluster::Retention;
 use futures::StreamExt as _;
 use proto_internal::v1::ReadPoolFileRequest;
 use proto_types::documents::PoolSpec;
+use proto_types::record::{PoolKind, PoolRecord};
 use tonic::Status;
 
 use super::copier::{Opening, Source};
@@ -145,6 +146,63 @@ fn a_node_that_returns_follows_deletions_and_replacements() {
         assert_eq!(read("foreign").unwrap(), "mine");
         assert_eq!(read("edited").unwrap(), "changed by hand");
         assert!(matches!(ensure_local(second, "foreign"), Err(StorageError::MissingImage { .. })));
+    });
+}
+
+fn upload(context: &Context, text: &str) -> crate::Staged {
+    let directory = PoolRecord { kind: PoolKind::LocalDir, ..context.record() };
+    let staged = crate::Pool::open(&directory).unwrap().stage().unwrap();
+    staged.write_at(text.as_bytes(), 0).unwrap();
+    staged
+}
+
+/// Lets the uploading node and the other one settle, and checks that each has only this version.
+fn assert_only(first: &Context, second: &Context, text: &str) {
+    let unreachable: Source = Box::new(|_: &Context, _: NodeId, _: ReadPoolFileRequest| -> Opening {
+        Box::pin(async { Err(Status::unavailable("down")) })
+    });
+    settle(&mut Copier::with_source(first.me(), unreachable), first);
+    catch_up(first, second);
+    for node in [first, second] {
+        assert_eq!(fs::read_to_string(ensure_local(node, "a").unwrap()).unwrap(), text);
+        assert_eq!(fs::read_dir(path(node, ".catalog")).unwrap().count(), 1, "only its marker");
+    }
+    assert_eq!(get(first, "a").unwrap().unwrap().holders.len(), 2);
+}
+
+#[test]
+fn a_replacement_leaves_one_whole_file_wherever_it_stops() {
+    with_two_nodes(|first, second| {
+        let prepare = |text: &str| {
+            let described = (String::new(), String::new());
+            super::replace::prepare(first, "a", upload(first, text), described).unwrap()
+        };
+        add(first, "a", "old");
+        assert_only(first, second, "old");
+
+        // A crash before the switch, whose transaction arrives late.
+        let key = key(first, "a");
+        let read = first.get::<FileRecord>(&key, Consistency::Linearizable);
+        let (_, revision) = read.unwrap().unwrap();
+        let (record, publishing) = prepare("lost");
+        publishing.unlock().unwrap();
+        assert_only(first, second, "old");
+        let late = Txn::new().if_revision(&key, revision).put(&key, record.json());
+        assert!(!first.commit(late).unwrap());
+
+        // A crash after the switch. The other node deletes its old copy meanwhile.
+        let (record, publishing) = prepare("second");
+        super::replace::switch(first, "a", &record).unwrap();
+        catch_up(first, second);
+        publishing.unlock().unwrap();
+        assert_only(first, second, "second");
+
+        replace(first, "a", upload(first, "third"), "iso", String::new()).unwrap();
+        assert_eq!(fs::read_to_string(path(first, "a")).unwrap(), "third");
+        assert_only(first, second, "third");
+
+        let absent = replace(first, "b", upload(first, "new"), "iso", String::new());
+        assert!(matches!(absent, Err(StorageError::MissingImage { .. })));
     });
 }
 
