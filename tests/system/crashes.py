@@ -10,7 +10,8 @@ from cluster import LIMIT, PROGRAMS, Cluster, wait
 
 # Keys that change without an operation, the history of tasks and backups, and the cache of a backup.
 UNRELATED = ("status/tasks/", "status/ha/", "status/nodes/", "status/notified", "status/verification",
-             "status/history-age", "status/firewall/changed", "status/last-backups/", "status/disk-versions/")
+             "status/history-age", "status/firewall/changed", "status/last-backups/", "status/disk-versions/",
+             "status/image-locks/")
 # Fields of records that only count or describe changes.
 HISTORY = re.compile(r"unix_ms$|revision$|^(generation|events|message)$")
 RANDOM = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|(?<=-r)[0-9a-f]{6}\b|(?<=-)[0-9a-f]{8,32}\b")

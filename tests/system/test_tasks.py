@@ -100,6 +100,24 @@ def test_a_cut_off_executor_cannot_commit(three):
     assert files(cluster) == before
 
 
+def test_an_image_is_not_deleted_while_it_is_copied(three):
+    cluster, victim = three
+    (cluster.folder / "shared/base.raw").write_bytes(b"b" * MIB)
+    (cluster.folder / "crash").write_text("copied stop")
+    (hit := cluster.folder / "crash.hit").unlink(missing_ok=True)
+    command = [PROGRAMS / "clusterctl", *"vm create copy --image shared/base.raw --memory 64MiB --no-start".split()]
+    with subprocess.Popen(command, env=victim.environment()):
+        try:
+            wait("the copy has begun", hit.exists)
+            unfinished(cluster)
+            assert "is copying" in cluster.ctl("image", "delete", "shared/base.raw", "--yes", check=False).stderr
+        finally:
+            victim.process.send_signal(signal.SIGCONT)
+    wait("nothing is unfinished", lambda: not unfinished(cluster))
+    cluster.ctl("image", "delete", "shared/base.raw", "--yes")
+    cluster.wait_online()
+
+
 def test_a_disk_that_is_being_changed_stays_locked(three):
     cluster, _ = three
     disk = cluster.folder / "shared/web.raw"

@@ -86,9 +86,9 @@ impl Imports for Api {
             header.ok_or_else(|| Status::invalid_argument("the first message has no header"))?;
         let (pool, mut wanted) = (parse_name(&header.pool)?, wanted_image(&header)?);
         if header.replace {
-            let (store, runtime) = (node.store.clone(), tokio::runtime::Handle::current());
+            let (node, runtime) = (Arc::clone(&node), tokio::runtime::Handle::current());
             wanted.replace = Some(Replace(Arc::new(move |image: &str| {
-                runtime.block_on(storage::check_unused(&store, image)).map_err(Failure::from)
+                runtime.block_on(storage::lock_unused(&node, image)).map_err(Failure::from)
             })));
         }
         let images = Images::of(&node);

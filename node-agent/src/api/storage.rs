@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Api, parse_name, transfer};
 use crate::access::Caller;
+use crate::documents::image_locks::ImageLock;
 use crate::documents::limited::Closed;
 use crate::documents::{Documents, definitions, pools};
 use crate::failure::Failure;
@@ -71,8 +72,24 @@ pub(super) fn named_host<T>(node: &Node, request: &Request<T>) -> Result<Option<
     Ok(Some(host).filter(|host| *host != node.id))
 }
 
-/// Fails if a VM or a snapshot needs the image.
-pub(super) async fn check_unused(store: &Store, reference: &str) -> Result<(), Status> {
+/// Locks an image that is to be deleted or replaced. Fails if it is in use.
+pub(super) async fn lock_unused(node: &Node, reference: &str) -> Result<ImageLock, Status> {
+    let lock = ImageLock::take(&node.store, reference).await?;
+    if let Err(in_use) = check_unused(node, reference).await {
+        lock.release().await;
+        return Err(in_use);
+    }
+    Ok(lock)
+}
+
+/// Fails if a VM, a snapshot or a running copy needs the image.
+async fn check_unused(node: &Node, reference: &str) -> Result<(), Status> {
+    let store = &node.store;
+    if let Some(task) = node.operations.copying_from(reference).await? {
+        let cause = format!("task {task} is copying image `{reference}`");
+        let remedy = format!("wait for it (`clusterctl task wait {task}`), or cancel it");
+        return Err(Failure::new(Reason::InUse, cause).with_remedy(remedy).into());
+    }
     for (vm, spec) in crate::vms::read_specs(store).await? {
         if let Some(used) = crate::storage::image_uses(&spec).find(|used| used.image == reference) {
             let cause = format!("image `{reference}` is a {used} of VM `{vm}`");
@@ -346,7 +363,7 @@ impl Storage for Api {
         let reference = format!("{}/{}", message.pool, message.name);
         let invalid = |error: proto::InvalidImage| Status::invalid_argument(error.to_string());
         let (pool, _) = parse_image(&reference).map_err(invalid)?;
-        check_unused(&node.store, &reference).await?;
+        check_unused(&node, &reference).await?;
         let document = read_pools(&node.store).await?.value;
         if let Some(host) = named.or(other_host(&node, &document, &pool).await?) {
             let (request, peers) = (caller.request(message)?, node.peers());
@@ -354,7 +371,12 @@ impl Storage for Api {
             return answer.map_err(|status| peers.unreachable(host, &status));
         }
         let pools = Pools::of(&document, node.cluster());
-        blocking(move || pools.open(&pool)?.delete(&message.name)).await?;
+        let lock = lock_unused(&node, &reference).await?;
+        // The thread keeps the lock if the caller goes away.
+        let delete = move || (pools.open(&pool).and_then(|it| it.delete(&message.name)), lock);
+        let (deleted, lock) = tokio::task::spawn_blocking(delete).await.map_err(Failure::from)?;
+        lock.release().await;
+        deleted.map_err(Failure::from)?;
         tracing::info!(image = %reference, user = %caller.user, "deleted");
         Ok(Response::new(DeleteImageResponse {}))
     }

@@ -13,7 +13,7 @@ from .model import ADMIN, BASE, POOLS, USERS, Disk
 SNAPSHOTS, LAST_BACKUPS = "status/snapshots/", "status/last-backups/"
 # Keys that belong to no VM, and whose number is bounded.
 CLUSTER_KEYS = ("status/tasks/", "status/ha/", "status/history-age", "status/verification", "status/notified",
-                "status/firewall/changed", "status/addresses")
+                "status/firewall/changed", "status/addresses", "status/image-locks/")
 
 
 class Site:

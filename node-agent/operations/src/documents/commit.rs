@@ -325,6 +325,10 @@ async fn try_commit(
         if !values.refusals.is_empty() {
             return Ok(Err(values.refusals));
         }
+        let locked = Box::pin(super::image_locks::guard(&documents.store, &present, &mut plan));
+        if let Some(refusal) = locked.await? {
+            return Ok(Err(vec![refusal]));
+        }
         let mut refusals = look(documents, caller, &present, changes, &plan, wanted).await;
         let (addresses, turn) = review::addresses(&documents.store, &present, changes).await?;
         refusals.extend(addresses.refusals);

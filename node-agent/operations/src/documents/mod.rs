@@ -22,6 +22,7 @@ mod entry;
 pub mod firewall;
 mod handles;
 pub mod hot_plug;
+pub mod image_locks;
 pub mod limited;
 pub mod mappings;
 mod memory;

@@ -14,6 +14,7 @@ use super::format::{self, Format, Iso};
 use super::input::{invalid, parse_failure};
 use super::job::{Hashing, Job};
 use super::{Destination, Files, Head, Input, Progress, Staged, image_name, io_failure};
+use crate::documents::image_locks::ImageLock;
 use crate::documents::pools::await_copies;
 use crate::failure::Failure;
 use crate::storage::block::VolumeTarget;
@@ -24,9 +25,9 @@ const WRAPPERS_MAX: usize = 4;
 /// The word for a container's template.
 const TEMPLATE_KIND: &str = "template";
 
-type Check = dyn Fn(&str) -> Result<(), Failure> + Send + Sync;
+type Check = dyn Fn(&str) -> Result<ImageLock, Failure> + Send + Sync;
 
-/// Takes the `pool/name` of an image that is about to be replaced, and fails if it is in use. Blocks.
+/// Locks the `pool/name` of an image that is about to be replaced, and fails if it is in use. Blocks.
 #[derive(Clone)]
 pub struct Replace(pub Arc<Check>);
 
@@ -254,8 +255,10 @@ impl Destination {
             if !sha256.is_empty() && old.sha256 == sha256 {
                 return Ok(old);
             }
-            check(&format!("{}/{name}", self.pool.name()))?;
-            self.pool.replace(name, staged, kind, sha256)?
+            let lock = check(&format!("{}/{name}", self.pool.name()))?;
+            let replaced = self.pool.replace(name, staged, kind, sha256);
+            tokio::runtime::Handle::current().block_on(lock.release());
+            replaced?
         } else {
             let mut import = self.pool.import(name, None)?;
             import.of_vm = wanted.of_vm && !wanted.iso;

@@ -174,6 +174,16 @@ impl Operations {
         self.find_unlocked(vm).await.map(drop)
     }
 
+    /// The ID of a running task, on any node, that copies a pool image to the disk of a VM.
+    pub async fn copying_from(&self, image: &str) -> Result<Option<String>, Failure> {
+        let source = Resource::CloneSnapshot { image: image.to_owned() };
+        let records = self.records(Consistency::Linearizable).await?;
+        let found = records.into_iter().map(|(record, _)| record).find(|record| {
+            !record.committed && !record.task.has_ended() && record.resources.made.contains(&source)
+        });
+        Ok(found.map(|record| record.task.task.task_id))
+    }
+
     pub(super) fn hold_locally(&self, vm: &Name) -> Result<Job, Failure> {
         self.copies.try_begin(vm).ok_or_else(|| self.busy(vm))
     }

@@ -87,6 +87,20 @@ fn unknown() -> crate::task::TaskResult {
 }
 
 #[tokio::test]
+async fn the_source_of_a_copy_is_known_until_its_task_ends() {
+    let fixture = Fixture::new().await;
+    let (operation, other) = (fixture.begin().await, fixture.agent());
+    let source = Resource::CloneSnapshot { image: "pool/source".to_owned() };
+    operation.making("copy", vec![source]).await.unwrap();
+    let task = other.copying_from("pool/source").await.unwrap();
+    assert_eq!(task.as_deref(), Some(operation.task().id()));
+    assert_eq!(other.copying_from("pool/a").await.unwrap(), None);
+    fixture.recover().await;
+    assert_eq!(other.copying_from("pool/source").await.unwrap(), None);
+    fixture.stop().await;
+}
+
+#[tokio::test]
 async fn a_superseded_executor_cannot_step_or_commit() {
     let fixture = Fixture::new().await;
     let operation = fixture.begin().await;

@@ -8,6 +8,7 @@ use proto::{ByteSize, Reason, parse_image};
 use ring::digest::{Context, SHA256};
 
 use super::plan::{Plan, Source};
+use crate::documents::image_locks::check_unlocked;
 use crate::failure::Failure;
 use crate::images::checksum::Checksum;
 use crate::images::download::{Download, given_checksum, stored};
@@ -77,7 +78,11 @@ impl Media<'_> {
     fn disk(&self, source: &Source, files: &mut dyn Files) -> Result<(), Failure> {
         let (destination, progress) = (self.destination, self.progress);
         match source {
-            Source::Pool(image) => self.copy(image),
+            Source::Pool(image) => {
+                let unlocked = check_unlocked(&destination.cluster_store, image);
+                tokio::runtime::Handle::current().block_on(unlocked)?;
+                self.copy(image)
+            }
             Source::File(file, sha256) => {
                 let wanted = Wanted { sha256: sha256.clone(), ..self.wanted() };
                 self.disk_destination()?.store_file(file, &wanted, files, progress).map(drop)
