@@ -1,6 +1,7 @@
 """The requests of the Terraform providers, written from their source: bpg's at d6bd1ffe, and Telmate's at 225e289 with
 proxmox-api-go at 98ffd4b. The VMs stay stopped."""
 
+import shutil
 from urllib.parse import quote, unquote
 
 import pytest
@@ -184,6 +185,18 @@ def test_telmate_clones_a_template_under_a_name_that_exists(pve, template):
     assert not drift(config, {**wanted, "name": "Base", "ide2": "shared:vm-304-cloudinit,media=cdrom"})
     assert unquote(config["sshkeys"]) == KEY and pve.document("base-304")["vmid"] == 304
     destroy(pve, 304)
+
+
+def test_an_import_beyond_the_pools_limit_is_refused_before_the_copy(pve, cluster):
+    cluster.ctl("storage", "create", "tight", "--kind", "shared-dir", "--create", "--path", cluster.folder / "tight",
+                "--overcommit-limit", "100")
+    with open(cluster.folder / "tight/huge.raw", "wb") as huge:
+        # The pool can promise this once, but not twice.
+        huge.truncate(shutil.disk_usage(cluster.folder).total * 3 // 4 // MIB * MIB)
+    with pytest.raises(ResourceException, match="overcommit_limit"):
+        pve.api.nodes("n1").qemu.post(vmid=306, memory=64, scsi0="tight:0,import-from=tight:huge.raw")
+    (cluster.folder / "tight/huge.raw").unlink()
+    cluster.ctl("storage", "delete", "tight", "--yes")
 
 
 def test_a_failed_import_leaves_nothing_and_a_foreign_volume_outlives_its_vm(pve, cluster):

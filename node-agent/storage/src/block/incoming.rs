@@ -61,6 +61,12 @@ impl VolumeTarget {
         self.stage(size_bytes, size_bytes, None)
     }
 
+    /// Fails if this much data would take the space that the pool keeps for running VMs.
+    pub fn check_room(&self, data_bytes: u64) -> Result<()> {
+        activation::activate(&self.pool.context)?;
+        self.spare_bytes(data_bytes).map(drop)
+    }
+
     fn stage(
         &self,
         size_bytes: u64,

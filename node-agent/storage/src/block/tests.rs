@@ -409,6 +409,8 @@ async fn an_incoming_disk_is_checked_for_space_and_becomes_a_volume_without_a_fi
         assert_eq!(refused.reason(), Reason::StorageFull, "{refused}");
         // This would leave only 6 MiB above the watermark.
         target.stage_disk(1 << 40, Some(954 << 20)).unwrap_err();
+        assert_eq!(target.check_room(954 << 20).unwrap_err().reason(), Reason::StorageFull);
+        target.check_room(900 << 20).unwrap();
 
         // As a fixed VHD, whose footer is cut off.
         let source = target.stage_file((1 << 40) + 512).unwrap();

@@ -1,19 +1,23 @@
 //! Copies pool images to new disks of a VM, on the VM's node. The operation commits by writing the
 //! VM's document, so no VM ever has a disk that is half copied.
 
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+
 use cluster::FileChange;
 use proto::documents::rewrite_vm;
 use proto::v1::{self, CreateVmRequest, ImportDisksRequest};
-use proto::{ByteSize, DiskFormat, DiskSpec, Level, Reason, Revision, VmSpec, keys};
+use proto::{ByteSize, DiskFormat, DiskSpec, Level, Name, Reason, Revision, VmSpec, keys};
 
 use super::media::{self, Media};
-use super::plan::Plan;
+use super::plan::{Plan, Source};
 use super::{check_sources, commit};
 use crate::access::Caller;
 use crate::documents::{self, Documents, Rejection, Wanted, belongings};
 use crate::failure::Failure;
 use crate::images::{Destination, Head, Images, NoFiles, Progress};
 use crate::operation::{Begin, Kind, Operation};
+use crate::storage::block::VolumeTarget;
 use crate::task::TaskResult;
 use crate::vms::Vms;
 use crate::vms::copying::blocking;
@@ -75,8 +79,23 @@ impl Import {
         CreateVmRequest { document, node, start, dry_run, ..CreateVmRequest::default() }
     }
 
+    /// The VM's document with these sizes of the copies.
+    fn document(&self, sizes: &[u64]) -> Result<String, Failure> {
+        let mut sized = self.spec.clone();
+        for ((plan, _), bytes) in self.copies.iter().zip(sizes) {
+            let image = plan.disk_image();
+            for disk in sized.disks.iter_mut().filter(|disk| disk.image == image) {
+                disk.size = Some(ByteSize(bytes.next_multiple_of(512)));
+            }
+        }
+        rewrite_vm(&self.request.document, &self.spec, &sized).map_err(Failure::internal)
+    }
+
+    /// With the real sizes, so that a pool's `overcommit_limit` refuses the disks before the copy.
     async fn check(&self) -> Result<(), Failure> {
-        let document = self.request.document.clone();
+        let copies = self.copies.clone();
+        let sizes = blocking(move || measure(&copies)).await??;
+        let document = self.document(&sizes)?;
         if self.request.revision != 0 {
             return self.change(&self.caller, document, true).await;
         }
@@ -85,19 +104,16 @@ impl Import {
     }
 
     async fn run(&self, operation: &Operation) -> TaskResult {
-        let mut sized = self.spec.clone();
+        let mut sizes = Vec::new();
         for (plan, destination) in &self.copies {
             let image = plan.disk_image();
             let (plan, destination, own) = (plan.clone(), destination.clone(), operation.clone());
-            let bytes = blocking(move || copy(&plan, &destination, &own)).await??;
-            for disk in sized.disks.iter_mut().filter(|disk| disk.image == image) {
-                disk.size = Some(ByteSize(bytes.next_multiple_of(512)));
-            }
+            sizes.push(blocking(move || copy(&plan, &destination, &own)).await??);
             operation.task().log(format!("made the disk {image}"));
         }
         operation.point("published");
         let Self { vms, documents, caller, request, spec, .. } = self;
-        let document = rewrite_vm(&request.document, spec, &sized).map_err(Failure::internal)?;
+        let document = self.document(&sizes)?;
         if request.revision != 0 {
             let caller = caller.committing(operation.ticket());
             self.change(&caller, document, false).await?;
@@ -142,6 +158,24 @@ impl Import {
         let reason = Reason::from_name(&refusal.reason_code).unwrap_or(Reason::FailedPrecondition);
         Err(Failure::new(reason, refusal.reason))
     }
+}
+
+/// Returns the size of each source. Fails if a block pool has no room for the data of its copies. A
+/// directory is checked at the start of each copy, which may share the source's blocks. Blocks.
+fn measure(copies: &[(Plan, Destination)]) -> Result<Vec<u64>, Failure> {
+    let (mut sizes, mut data_bytes) = (Vec::new(), BTreeMap::<&Name, u64>::new());
+    for (plan, Destination { pools, .. }) in copies {
+        let Some(Source::Pool(source)) = &plan.image else {
+            return Err(Failure::internal("the source of a copy is not a pool image"));
+        };
+        sizes.push(pools.backing_disk(source)?.sectors() * 512);
+        let Some(pool) = pools.block(&plan.pool) else { continue };
+        let used_bytes = pools.existing(source)?.metadata()?.blocks().saturating_mul(512);
+        let total = data_bytes.entry(&plan.pool).or_default();
+        *total = total.saturating_add(used_bytes);
+        VolumeTarget::new(&pool, &plan.disk, &plan.vm, 0)?.check_room(*total)?;
+    }
+    Ok(sizes)
 }
 
 /// Makes one disk, and returns its size. Blocks.
