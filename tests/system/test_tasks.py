@@ -86,6 +86,21 @@ def test_tasks_outlive_their_agent():
         cluster.ctl("vm", "snapshot", "create", "web", "two")
 
 
+def test_a_clone_that_is_refused_after_its_copy_leaves_nothing(three):
+    cluster, _ = three
+    for name in ("own.raw", "common.raw"):
+        (cluster.folder / "shared" / name).write_bytes(b"d" * MIB)
+    cluster.create_vm("own", 'disks = [{ image = "shared/own.raw" }, { image = "shared/common.raw", readonly = true }]')
+    # A read-only disk is not copied, so only the creation of the clone misses it.
+    (cluster.folder / "shared/common.raw").unlink()
+    before = files(cluster)
+    assert "common.raw" in cluster.ctl("vm", "clone", "own", "twin", check=False).stderr
+    [task] = [it["task_id"] for it in cluster.json("task", "list")["tasks"] if it["subject"] == "own"]
+    assert "deleted the new image shared/twin.raw" in cluster.ctl("task", "show", task).stdout
+    assert files(cluster) == before and not unfinished(cluster)
+    assert "twin" not in cluster.ctl("vm", "list").stdout
+
+
 def test_a_cut_off_executor_cannot_commit(three):
     cluster, _ = three
     before = files(cluster)
