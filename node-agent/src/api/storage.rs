@@ -1,6 +1,7 @@
 //! `Storage`: pools and networks in the configuration, images in the pools of the node that is
 //! asked (for a shared pool, of all).
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
@@ -146,11 +147,24 @@ async fn relay_import(
     answer.map_err(|status| peers.unreachable(host, &status))
 }
 
-/// The device of the file system that holds a pool's disks, if they are files.
+/// The same number for block pools that take their space from one volume group, thin pool or ZFS
+/// pool. It is above every device number, and exact in JavaScript.
+fn block_space_id(spec: &PoolSpec) -> Option<u64> {
+    let space = match spec.kind {
+        PoolKind::Replicated => ("lvm", spec.vg.as_deref()?, None),
+        PoolKind::LvmThin => ("lvm", spec.vg.as_deref()?, spec.thin_pool.as_deref()),
+        PoolKind::Zfs => ("zfs", spec.dataset.as_deref()?.split('/').next()?, None),
+        _ => return None,
+    };
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(space);
+    Some((1 << 52) | (hash >> 12))
+}
+
+/// Identifies the space that holds a pool's disks. For files, it is the device of their file system.
 async fn filesystem_id(spec: &PoolSpec) -> Option<u64> {
     let has_backing_files = spec.kind == PoolKind::Replicated && spec.vg.is_none();
     if spec.kind.capabilities().block && !has_backing_files {
-        return None;
+        return block_space_id(spec);
     }
     let found = tokio::time::timeout(Duration::from_secs(1), tokio::fs::metadata(&spec.path));
     Some(found.await.ok()?.ok()?.dev())
@@ -475,5 +489,29 @@ impl Storage for Api {
         let name = parse_name(&request.into_inner().name)?;
         definitions::delete_network(&Documents::of(&node), &caller, &name).await?;
         Ok(Response::new(DeleteNetworkResponse {}))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn pools_in_one_volume_group_or_zfs_pool_share_their_space() {
+        let mut ids = Vec::new();
+        for (kind, key, value) in [
+            ("replicated", "vg", "tank"),
+            ("replicated", "vg", "tank"),
+            ("zfs", "dataset", "tank/a"),
+            ("zfs", "dataset", "tank/b"),
+            ("zfs", "dataset", "other/a"),
+        ] {
+            let mut spec = serde_json::json!({ "kind": kind, "path": "/pool" });
+            spec[key] = value.into();
+            ids.push(filesystem_id(&serde_json::from_value(spec).unwrap()).await.unwrap());
+        }
+        ids.dedup();
+        assert_eq!(ids.len(), 3);
+        assert!(ids.iter().all(|id| *id < 1 << 53));
     }
 }
