@@ -2,6 +2,7 @@
 
 import json
 import os
+import platform
 import subprocess
 from pathlib import Path
 
@@ -11,12 +12,14 @@ from conftest import formed
 from proxmox import Clients
 
 PACKER = Path(os.environ["HOLDFAST_CACHE"], "packages/packer/usr/bin/packer")
+IS_DEBIAN_13 = platform.freedesktop_os_release().get("VERSION_ID") == "13"
 pytestmark = [pytest.mark.full, pytest.mark.needs("virtualization"),
-              pytest.mark.skipif(not PACKER.exists(), reason="needs Debian 12 and `deploy/package packer`")]
+              pytest.mark.skipif(IS_DEBIAN_13 and not PACKER.exists(), reason="Debian 13 has no Packer")]
 
 
 @pytest.fixture(scope="module")
 def machines():
+    assert PACKER.exists(), "Packer was not fetched: `deploy/package packer usr/bin/packer` shows why"
     yield from formed(machines=True)
 
 
