@@ -196,7 +196,7 @@ def test_an_import_beyond_the_pools_limit_is_refused_before_the_copy(pve, cluste
     with pytest.raises(ResourceException, match="overcommit_limit"):
         pve.api.nodes("n1").qemu.post(vmid=306, memory=64, scsi0="tight:0,import-from=tight:huge.raw")
     (cluster.folder / "tight/huge.raw").unlink()
-    cluster.ctl("storage", "delete", "tight", "--yes")
+    cluster.ctl("storage", "delete", "tight")
 
 
 def test_a_failed_import_leaves_nothing_and_a_foreign_volume_outlives_its_vm(pve, cluster):

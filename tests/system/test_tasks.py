@@ -94,9 +94,9 @@ def test_a_clone_that_is_refused_after_its_copy_leaves_nothing(three):
     # A read-only disk is not copied, so only the creation of the clone misses it.
     (cluster.folder / "shared/common.raw").unlink()
     before = files(cluster)
-    assert "common.raw" in cluster.ctl("vm", "clone", "own", "twin", check=False).stderr
-    [task] = [it["task_id"] for it in cluster.json("task", "list")["tasks"] if it["subject"] == "own"]
-    assert "deleted the new image shared/twin.raw" in cluster.ctl("task", "show", task).stdout
+    refused = cluster.ctl("vm", "clone", "own", "twin", check=False)
+    assert refused.returncode != 0 and "common.raw" in refused.stderr
+    assert "deleted the new image shared/twin.raw" in refused.stdout + refused.stderr
     assert files(cluster) == before and not unfinished(cluster)
     assert "twin" not in cluster.ctl("vm", "list").stdout
 
@@ -120,16 +120,16 @@ def test_an_image_is_not_deleted_while_it_is_copied(three):
     (cluster.folder / "shared/base.raw").write_bytes(b"b" * MIB)
     (cluster.folder / "crash").write_text("copied stop")
     (hit := cluster.folder / "crash.hit").unlink(missing_ok=True)
-    command = [PROGRAMS / "clusterctl", *"vm create copy --image shared/base.raw --memory 64MiB --no-start".split()]
+    command = [PROGRAMS / "clusterctl", *"vm create copy --image shared/base.raw --memory 64MiB".split()]
     with subprocess.Popen(command, env=victim.environment()):
         try:
             wait("the copy has begun", hit.exists)
             unfinished(cluster)
-            assert "is copying" in cluster.ctl("image", "delete", "shared/base.raw", "--yes", check=False).stderr
+            assert "is copying" in cluster.ctl("image", "delete", "shared/base.raw", check=False).stderr
         finally:
             victim.process.send_signal(signal.SIGCONT)
     wait("nothing is unfinished", lambda: not unfinished(cluster))
-    cluster.ctl("image", "delete", "shared/base.raw", "--yes")
+    cluster.ctl("image", "delete", "shared/base.raw")
     cluster.wait_online()
 
 

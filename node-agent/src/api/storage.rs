@@ -508,7 +508,8 @@ mod tests {
         ] {
             let mut spec = serde_json::json!({ "kind": kind, "path": "/pool" });
             spec[key] = value.into();
-            ids.push(filesystem_id(&serde_json::from_value(spec).unwrap()).await.unwrap());
+            let spec: PoolSpec = serde_json::from_value(spec).unwrap();
+            ids.push(filesystem_id(&spec).await.unwrap());
         }
         ids.dedup();
         assert_eq!(ids.len(), 3);

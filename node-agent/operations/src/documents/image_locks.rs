@@ -165,9 +165,8 @@ mod tests {
 
     /// The transaction that creates a VM with this CD-ROM. `None`: it is refused.
     async fn creation(store: &Store, image: &str) -> Option<Txn> {
-        let text = format!(
-            "name = 'web'\nmemory = '64MiB'\nmachine = 'q35'\ncdroms = ['{image}']\n"
-        );
+        let text =
+            format!("name = 'web'\nmemory = '64MiB'\nmachine = 'q35'\ncdroms = ['{image}']\n");
         let look_at = vec![("vms/web.toml".to_owned(), VmSpec::parse(&text).unwrap(), NodeId(1))];
         let mut plan = Plan { look_at, ..Plan::default() };
         let refusal = guard(store, &Present::default(), &mut plan).await.unwrap();

@@ -158,9 +158,10 @@ fn upload(context: &Context, text: &str) -> crate::Staged {
 
 /// Lets the uploading node and the other one settle, and checks that each has only this version.
 fn assert_only(first: &Context, second: &Context, text: &str) {
-    let unreachable: Source = Box::new(|_: &Context, _: NodeId, _: ReadPoolFileRequest| -> Opening {
-        Box::pin(async { Err(Status::unavailable("down")) })
-    });
+    let unreachable: Source =
+        Box::new(|_: &Context, _: NodeId, _: ReadPoolFileRequest| -> Opening {
+            Box::pin(async { Err(Status::unavailable("down")) })
+        });
     settle(&mut Copier::with_source(first.me(), unreachable), first);
     catch_up(first, second);
     for node in [first, second] {
