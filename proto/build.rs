@@ -67,6 +67,8 @@ const ADDED_FIELDS: &[&str] = &[
     "GetRequest.pending",
     "CommitRequest.pending",
     "MigrationCheck.offline",
+    "MigrationCheck.copy_bytes",
+    "MigrationCheck.copy_limit_bytes_s",
     "Vm.display",
     "Vm.container",
     "VmCreateHeader.disk_bus",

@@ -159,6 +159,14 @@ mod tests {
     }
 
     #[test]
+    fn the_json_of_a_dry_run_of_release_0_2_still_parses() {
+        let printed = r#"{"source":"n1","target":"n2","memory_bytes":4,"used_bytes":3,
+            "bandwidth_limit_mib_s":0,"disk_bytes":2,"checks":[]}"#;
+        let check: v1::MigrationCheck = serde_json::from_str(printed).unwrap();
+        assert_eq!((check.disk_bytes, check.copy_bytes), (2, 0));
+    }
+
+    #[test]
     fn a_migration_prints_exactly_its_four_figures() {
         let result = r#"{"total_ms":1400,"downtime_ms":64,"bytes":268435456,"rounds":4}"#;
         let task = v1::Task { result: result.to_owned(), ..v1::Task::default() };
