@@ -102,6 +102,11 @@ fn rolling_upgrade() -> anyhow::Result<()> {
     upgrade::run(Release::oldest_usable(), 4 * LEASE_MS)
 }
 
+#[test]
+fn rolling_upgrade_from_0_2() -> anyhow::Result<()> {
+    upgrade::second::run(Release::oldest_usable(), 4 * LEASE_MS)
+}
+
 fn run(release: Release, lease_ms: u64, scenarios: &[Scenario<Site>]) -> anyhow::Result<()> {
     if release < Release::oldest_usable() {
         tests::skip::this_test(&format!("programs built here do not run on Debian {release}"));

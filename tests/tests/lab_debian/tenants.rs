@@ -68,9 +68,13 @@ fn start_guest(site: &Site) -> anyhow::Result<()> {
     wait_until(LIMIT, "the guest answers", || Ok(in_guest(site, "true").is_ok()))
 }
 
-/// The output of a command in the guest. See `deploy/guest/shell`.
 fn in_guest(site: &Site, line: &str) -> anyhow::Result<String> {
-    let output = site.sh(NODE, &format!("echo '{line}' | nc -N {GUEST} 7000"))?;
+    run_in(site, NODE, GUEST, line)
+}
+
+/// The output of a command in a guest of that node. See `deploy/guest/shell`.
+pub(crate) fn run_in(site: &Site, node: u32, address: &str, line: &str) -> anyhow::Result<String> {
+    let output = site.sh(node, &format!("echo '{line}' | nc -N {address} 7000"))?;
     let printed = output.trim_end().strip_suffix("exit 0");
     Ok(printed.with_context(|| format!("`{line}` in the guest: {output}"))?.trim().to_owned())
 }

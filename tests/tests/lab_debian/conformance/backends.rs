@@ -122,7 +122,7 @@ pub(super) fn lun_file(name: &str) -> String {
 }
 
 /// Serves an iSCSI target. Returns the flags of `storage create` for it, without credentials.
-pub(super) fn target(site: &Site, name: &str, chap: bool) -> anyhow::Result<String> {
+pub(crate) fn target(site: &Site, name: &str, chap: bool) -> anyhow::Result<String> {
     let credentials = if chap { format!("{CHAP_USER} {CHAP_PASSWORD}") } else { String::new() };
     serve(site, "iscsi-server", ISCSI_SERVER, &format!("{name} 32M {credentials}"))?;
     let portal = qemu::address(SERVER);
@@ -132,7 +132,7 @@ pub(super) fn target(site: &Site, name: &str, chap: bool) -> anyhow::Result<Stri
 }
 
 /// Returns the key of the user in [`ceph_flags`].
-pub(super) fn start_ceph(site: &Site) -> anyhow::Result<String> {
+pub(crate) fn start_ceph(site: &Site) -> anyhow::Result<String> {
     site.say("starting Ceph");
     serve(site, "ceph-server", CEPH_SERVER, &format!("start {}", qemu::address(SERVER)))
 }
@@ -141,7 +141,7 @@ pub(super) fn stop_ceph(site: &Site) -> anyhow::Result<()> {
     serve(site, "ceph-server", CEPH_SERVER, "stop").map(drop)
 }
 
-pub(super) fn ceph_flags() -> String {
+pub(crate) fn ceph_flags() -> String {
     let monitor = qemu::address(SERVER);
     format!(
         "--kind rbd --monitors {monitor} --ceph-pool vms --user holdfast --key-file {SECRET_FILE}"
@@ -149,7 +149,7 @@ pub(super) fn ceph_flags() -> String {
 }
 
 /// Writes [`SECRET_FILE`].
-pub(super) fn store_secret(site: &Site, secret: &str) -> anyhow::Result<()> {
+pub(crate) fn store_secret(site: &Site, secret: &str) -> anyhow::Result<()> {
     site.sh(1, &format!("echo '{}' >{SECRET_FILE}", secret.trim())).map(drop)
 }
 

@@ -1,7 +1,7 @@
 //! One suite that every storage driver passes against a real server, and the bad input that
 //! drivers must refuse without touching data.
 
-mod backends;
+pub(crate) mod backends;
 mod bad_input;
 mod fencing;
 mod full;

@@ -1,4 +1,4 @@
-//! Installs either release on a machine, with the commands that its manual gives.
+//! Installs a release on a machine, with the commands that its manual gives.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -19,9 +19,9 @@ const CONFIG: &str = "/etc/holdfast/node-agent.toml";
 /// dpkg shares the node's one emulated CPU with the guests.
 const INSTALL_LIMIT: Duration = Duration::from_secs(600);
 
-/// Builds the old release unless it is cached, and returns its directory.
-pub(super) fn build_old_release() -> anyhow::Result<PathBuf> {
-    Ok(PathBuf::from(script("deploy/release", &[])?.trim_end()))
+/// Builds an old release unless it is cached, and returns its directory.
+pub(super) fn build_release(commit: &str) -> anyhow::Result<PathBuf> {
+    Ok(PathBuf::from(script("deploy/release", &[OsStr::new(commit)])?.trim_end()))
 }
 
 /// Puts the old release and this build's package into the machines' shared directory.
@@ -44,7 +44,25 @@ pub(super) fn publish(site: &Site, old_release: &Path) -> anyhow::Result<()> {
     }
     // The lab has written its timing to the file that the installation overwrites.
     std::fs::write(shared.join("old/timing.toml"), site.sh(1, &format!("cat {CONFIG}"))?)?;
+    publish_package(site)
+}
 
+/// As [`publish`], for an old release that builds its own package.
+pub(super) fn publish_packages(site: &Site, old_release: &Path) -> anyhow::Result<()> {
+    let (programs, out) = (old_release.join("bin"), site.lab.shared().join("old"));
+    let arguments = [
+        OsStr::new("--fast"),
+        OsStr::new("--programs"),
+        programs.as_os_str(),
+        OsStr::new("--out"),
+        out.as_os_str(),
+    ];
+    script(&old_release.join("src/deploy/deb").to_string_lossy(), &arguments)?;
+    publish_package(site)
+}
+
+fn publish_package(site: &Site) -> anyhow::Result<()> {
+    let shared = site.lab.shared();
     let agent = assets::program("node-agent")?;
     let programs = agent.parent().context("node-agent has no directory")?;
     let arguments = [
@@ -74,6 +92,20 @@ pub(super) fn old_by_hand(site: &Site, machine: u32) -> anyhow::Result<()> {
         sync"
     );
     site.sh(machine, &commands).map(drop)
+}
+
+/// Installs the old release's package on a node without Holdfast.
+pub(super) fn old_package(site: &Site, node: u32, version: &str) -> anyhow::Result<()> {
+    site.sh(node, &format!("apt-get install -y {OLD}/holdfast_*.deb && sync"))?;
+    site.lab.wait_agent(node)?;
+    check_running_version(site, node, version)
+}
+
+/// Returns a node from the package to the old release's package.
+pub(super) fn downgrade(site: &Site, node: u32, version: &str) -> anyhow::Result<()> {
+    let command = format!("apt-get install -y --allow-downgrades {OLD}/holdfast_*.deb");
+    replace_agent(site, node, &command)?;
+    check_running_version(site, node, version)
 }
 
 /// Installs the package, and checks that its agent runs under its unit.
@@ -120,8 +152,8 @@ fn check_running_version(site: &Site, node: u32, version: &str) -> anyhow::Resul
     Ok(())
 }
 
-/// Runs a script of the repository and returns its standard output.
-fn script(name: &str, arguments: &[&OsStr]) -> anyhow::Result<String> {
+/// Runs a script and returns its standard output. A relative path starts in the repository.
+pub(super) fn script(name: &str, arguments: &[&OsStr]) -> anyhow::Result<String> {
     let mut command = Command::new(assets::repository().join(name));
     let output = command.args(arguments).stderr(Stdio::inherit()).output();
     let output = output.with_context(|| format!("cannot run {name}"))?;

@@ -1,10 +1,13 @@
 //! A running cluster moves from the first release to this build, one node at a time.
 //!
-//! The VMs use a `shared-dir` pool on NFS, which both releases support.
+//! The VMs use a `shared-dir` pool on NFS, which both releases support. `second.rs` starts from
+//! release 0.2.0 instead.
 
+mod features;
 mod install;
 mod level;
 mod rollout;
+pub(crate) mod second;
 
 use std::time::Duration;
 
@@ -12,7 +15,7 @@ use anyhow::{anyhow, ensure};
 use tests::lab::debian::{Release, SERVER, host_name};
 use tests::lab::{Lab, Options};
 
-use crate::site::{Pool, Site, plain};
+use crate::site::{Pool, Site, ha, plain};
 use rollout::Rollout;
 
 const OLD_VERSION: &str = "0.1.0";
@@ -25,7 +28,7 @@ const CHECK_LIMIT: Duration = Duration::from_secs(60);
 const JOURNAL_LINES: usize = 40;
 
 pub(crate) fn run(release: Release, lease_ms: u64) -> anyhow::Result<()> {
-    let old_release = install::build_old_release()?;
+    let old_release = install::build_release("9e770f0")?;
     let options = Options { lease_ms, agent: false, ..Options::crowded(3) };
     let mut site = Site::boot_machines(release, &options)?;
     install::publish(&site, &old_release)?;
@@ -40,7 +43,7 @@ fn play(site: &mut Site) -> anyhow::Result<()> {
         install::old_by_hand(site, node)?;
     }
     site.form_cluster()?;
-    let mut rollout = Rollout::start(site)?;
+    let mut rollout = Rollout::start(site, Pool::SharedDir, ha("web"))?;
     let outcome = upgrade_the_leader(&mut rollout)
         .and_then(|()| under_an_old_leader(&mut rollout))
         .and_then(|()| under_a_new_leader(&mut rollout))

@@ -11,7 +11,7 @@ use tests::lab::wait_until;
 use super::{CHECK_LIMIT, install};
 use crate::failover::{self, Failure};
 use crate::operations;
-use crate::site::{LIMIT, Pool, Site, Vm, ha, plain};
+use crate::site::{LIMIT, Pool, Site, Spec, Vm, plain};
 
 /// A cluster during its upgrade, with two VMs that run from beginning to end.
 #[derive(Debug)]
@@ -30,11 +30,12 @@ pub(super) struct Rollout<'a> {
 }
 
 impl<'a> Rollout<'a> {
-    pub(super) fn start(site: &'a mut Site) -> anyhow::Result<Self> {
+    /// `pool` and `web` are those of the HA VM.
+    pub(super) fn start(site: &'a mut Site, pool: Pool, web: Spec) -> anyhow::Result<Self> {
         site.say("start an HA VM on node1 and a VM without HA on node3");
         let boot = |node: u32| Ok((node, site.machine_boot(node)?));
         let boots = site.lab.numbers().into_iter().map(boot).collect::<anyhow::Result<_>>()?;
-        let web = site.start(Pool::SharedDir, ha("web"), 1)?;
+        let web = site.start(pool, web, 1)?;
         let db = site.start(Pool::SharedDir, plain("db"), 3)?;
         Ok(Self { site, web, db, boots, replaced: Instant::now(), failures: Vec::new() })
     }
@@ -110,6 +111,12 @@ impl<'a> Rollout<'a> {
 
     pub(super) fn roll_back(&mut self, node: u32) -> anyhow::Result<()> {
         install::roll_back(self.site, node)?;
+        self.replaced = Instant::now();
+        Ok(())
+    }
+
+    pub(super) fn downgrade(&mut self, node: u32, version: &str) -> anyhow::Result<()> {
+        install::downgrade(self.site, node, version)?;
         self.replaced = Instant::now();
         Ok(())
     }
