@@ -14,13 +14,13 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
+from bench_machine import CACHE, TOP, in_emulated_node, prepare_node
 from bench_subjects import BRIDGE, HOST, LONG, UNITS, Cloud, Holdfast, Lxc, boot, output
-from cluster import HERE, PROGRAMS, Cluster, run, wait
+from cluster import PROGRAMS, Cluster, run, wait
 from guests import kernel
 from in_node import host_has
 from oci import file, symlink
 
-TOP, CACHE = HERE.parents[1], Path(os.environ["HOLDFAST_CACHE"])
 PREPARED = CACHE / "images/bench-containers"
 PARTS = ("start", "memory", "files", "network", "many", "cloud")
 MEMORY_AIM_MIB, CLOUD_AIM = 64, 0.25
@@ -43,8 +43,7 @@ def prepare(options):
     if "cloud" in options.parts:
         run(TOP / "deploy/guest/cloud", PREPARED / "cloud.raw")
     if not is_native():
-        run(TOP / "deploy/qemu-patched")
-        run(TOP / "tests/in-node", "--prepare")
+        prepare_node()
 
 
 def cold_start(subjects):
@@ -156,19 +155,6 @@ def measure(cluster, options, cleanup):
                        rounds=1)
 
 
-def in_emulated_node(rows):
-    kept = [f"{key}={value}" for key, value in os.environ.items()
-            if key.startswith("HOLDFAST_") or key in ("PATH", "PYTHONPYCACHEPREFIX")]
-    arguments = [*kept, "unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh",
-                 sys.executable, "-m", "bench_containers", *sys.argv[1:], "--rows", str(rows)]
-    queue = rows.with_name("queue")
-    queue.write_text(f"containers\tenv\t{HERE}\t{shlex.join(arguments)}\n")
-    settings = {"HOLDFAST_NODE_LIMIT": str(4 * 3600), "HOLDFAST_NODE_TRIES": "1",
-                "HOLDFAST_PATCHED_QEMU": output(TOP / "deploy/qemu-patched").strip()}
-    return subprocess.run([TOP / "tests/in-node", queue], stdout=sys.stderr,
-                          env={**settings, **os.environ, "HOLDFAST_NODE_WRITABLE": str(rows.parent)}).returncode
-
-
 def with_aim(row):
     if "memory" in row["figure"]:
         more_mib = row["holdfast"] - row["other"]
@@ -227,7 +213,9 @@ def main():
     with tempfile.TemporaryDirectory(prefix="bench.", dir=CACHE) as directory:
         options.rows = Path(directory, "rows")
         try:
-            return measure_here(options) if is_native() else in_emulated_node(options.rows)
+            if is_native():
+                return measure_here(options)
+            return in_emulated_node("bench_containers", Path(directory), "--rows", options.rows)
         finally:
             if options.rows.exists():
                 show([with_aim(row) for row in json.loads(options.rows.read_text())], options)

@@ -1,17 +1,17 @@
 """An overlay beside a hand-made VXLAN bridge, and the firewall with many NICs. Run it with `tests/bench network`."""
 
-import argparse
 import fcntl
 import json
-import os
 import statistics
 import struct
 import subprocess
+import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
+from bench_machine import Benchmark
 from cluster import Cluster, wait
 from guests import OUTSIDE, Guest, Host, has_bridge_conntrack, is_open, kernel, settle, splice, token
 from packets import udp
@@ -135,18 +135,24 @@ def measure(cluster, options):
               f"(aim {CHANGE_AIM_S:.0f} s: {verdict(max(changes) <= CHANGE_AIM_S)})", flush=True)
 
 
+def measure_here(options):
+    with tempfile.TemporaryDirectory(prefix="hf-") as folder, Cluster(folder, 2, machines=True) as cluster:
+        measure(cluster, options)
+
+
 def main():
-    parser = argparse.ArgumentParser(prog="tests/bench network")
-    parser.add_argument("--nics", type=int, default=1000, help="on one node; a bridge has at most 1,023 ports")
+    benchmark = Benchmark("network", "kvm")
+    parser = benchmark.parser
+    # An emulated node has memory for about 200 NICs.
+    parser.add_argument("--nics", type=int, default=100 if benchmark.emulated else 1000,
+                        help="on one node (default here: %(default)s); a bridge has at most 1,023 ports")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=3, help="of each run of iperf3")
     options = parser.parse_args()
     if not 2 < options.nics <= 1020 or options.rounds < 1 or not 1 <= options.seconds <= 60:
         parser.error("--nics must be from 3 to 1020, --rounds at least 1, and --seconds from 1 to 60")
-    print(f"Linux {os.uname().release}, {os.cpu_count()} CPUs")
-    with tempfile.TemporaryDirectory(prefix="hf-") as folder, Cluster(folder, 2, machines=True) as cluster:
-        measure(cluster, options)
+    return benchmark.run(measure_here, options)
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())
