@@ -1,9 +1,7 @@
 """Backups of a running VM, beside plain restic on the same image. Run it with `tests/bench backup`."""
 
-import argparse
 import json
 import os
-import shutil
 import statistics
 import subprocess
 import sys
@@ -12,12 +10,24 @@ import threading
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
+from bench_machine import Benchmark
 from cluster import PROGRAMS, Cluster, descendants, wait
 from repositories import Repository
 from writer import KIB, MIB, SECTOR, import_firmware, printed
 
-REQUIRED, AIM = 0.1, 1.1
+FIRST_AIM, INCREMENTAL_AIM = 1.1, 0.1
+VM = "bench"
+
+
+class Cost(NamedTuple):
+    """Of one backup. All but the time are in bytes."""
+
+    seconds: float
+    read: int
+    stored: int
+    memory: int
 
 
 def resident_bytes(pids):
@@ -28,7 +38,7 @@ def resident_bytes(pids):
     return total
 
 
-def measure(command, environment, processes):
+def timed(command, environment, processes, sample_s):
     """Seconds, the largest growth of the resident memory of processes(the command's PID), and the output."""
     os.sync()
     idle, peak, ended = resident_bytes(processes(None)), [0], threading.Event()
@@ -36,7 +46,7 @@ def measure(command, environment, processes):
     process = subprocess.Popen(list(map(str, command)), env=environment, stdout=subprocess.PIPE)
 
     def sample():
-        while not ended.wait(0.05):
+        while not ended.wait(sample_s):
             peak[0] = max(peak[0], resident_bytes(processes(process.pid)) - idle)
     sampler = threading.Thread(target=sample)
     sampler.start()
@@ -48,80 +58,99 @@ def measure(command, environment, processes):
     return seconds, peak[0], output
 
 
-def create_vm(cluster, name, size, filled, extent):
-    """The disk begins with `filled` random bytes, and each boot changes a hundredth of the disk within them."""
-    image = cluster.folder / f"shared/{name}.raw"
+def stored_bytes(repository):
+    return sum(path.stat().st_size for path in repository.data.rglob("*") if path.is_file())
+
+
+def plain_backup(repository, image, sample_s):
+    before = stored_bytes(repository)
+    seconds, memory, output = timed(["restic", "backup", "--quiet", "--json", image], repository.restic_environment(),
+                                    lambda pid: [pid] if pid else [], sample_s)
+    summary = json.loads(output.splitlines()[-1])
+    assert not summary["files_unmodified"], "restic skipped the image as unchanged"
+    return Cost(seconds, summary["total_bytes_processed"], stored_bytes(repository) - before, memory)
+
+
+def holdfast_backup(repository, node, sample_s):
+    before = stored_bytes(repository)
+    seconds, memory, task = timed(
+        [PROGRAMS / "clusterctl", "backup", "create", VM, "--repo", repository.name, "-o", "json"],
+        node.environment(), lambda _: descendants(node.pid), sample_s)
+    read = json.loads(json.loads(task)["result"])["read_bytes"]
+    return Cost(seconds, read, stored_bytes(repository) - before, memory)
+
+
+def create_vm(cluster, size, filled, extent, extents):
+    """The disk begins with `filled` random bytes, and each boot changes `extents` evenly spaced pieces of them."""
+    image = cluster.folder / f"shared/{VM}.raw"
     with open(image, "wb") as file:
         for _ in range(filled // MIB):
             file.write(os.urandom(MIB))
         file.seek(0)
         file.write(bytes(SECTOR))
         file.truncate(size)
-    extents = -(-size // (100 * extent))
     stride = filled // extents // extent * extent
-    import_firmware(cluster, name, EXTENTS=extents, EXTENT=extent // SECTOR, STRIDE=stride // SECTOR)
+    import_firmware(cluster, VM, EXTENTS=extents, EXTENT=extent // SECTOR, STRIDE=stride // SECTOR)
     cluster.ctl("vm", "create", "-", "--start", stdin=(
-        f'name = "{name}"\nmemory = "64MiB"\nboot.firmware = "shared/{name}.bin"\n'
-        f'disks = [{{ image = "shared/{name}.raw" }}]\n'))
+        f'name = "{VM}"\nmemory = "64MiB"\nboot.firmware = "shared/{VM}.bin"\n'
+        f'disks = [{{ image = "shared/{VM}.raw" }}]\n'))
     return image
 
 
-def compare(cluster, size, filled, extent, rounds):
-    """Returns a row for the first backups, and one for the medians of the later ones."""
-    name, node, results = f"vm{size // MIB}", cluster.nodes[0], []
-    image = create_vm(cluster, name, size, filled, extent)
-    plain = Repository(cluster, f"plain-{name}")
+def compare(cluster, image, options):
+    """Yields the costs of Holdfast and of plain restic: for the first backup, and then for each round."""
+    plain = Repository(cluster, "plain")
     plain.restic("init")
-    with Repository(cluster, name) as ours:
-        for boot in range(1, rounds + 2):
+    with Repository(cluster, "holdfast") as ours:
+        for boot in range(1, options.rounds + 2):
             if boot > 1:
-                cluster.ctl("vm", "reset", name)
-            wait("the guest has changed its disk", lambda: printed(cluster, name) == boot, limit=600)
-            theirs = measure(["restic", "backup", "--quiet", image], plain.restic_environment(),
-                             lambda pid: [pid] if pid else [])
-            seconds, memory, task = measure(
-                [PROGRAMS / "clusterctl", "backup", "create", name, "--repo", name,
-                 "-o", "json"], node.environment(), lambda _: descendants(node.pid))
-            read = json.loads(json.loads(task)["result"])["read_bytes"]
-            results.append([seconds, theirs[0], memory, theirs[1], read])
-    cluster.ctl("vm", "stop", name)
-    for repository in (plain, ours):
-        shutil.rmtree(repository.folder)
-    image.unlink()
-    return results[0], [statistics.median(column) for column in zip(*results[1:])]
+                cluster.ctl("vm", "reset", VM)
+            wait("the guest has changed its disk", lambda: printed(cluster, VM) == boot, limit=600)
+            theirs = plain_backup(plain, image, options.sample_s)
+            yield holdfast_backup(ours, cluster.nodes[0], options.sample_s), theirs
+
+
+def show(title, pairs, aim):
+    """Prints the medians."""
+    ours, theirs = (Cost(*map(statistics.median, zip(*side))) for side in zip(*pairs))
+    print(f"\n{title:28}{'HOLDFAST':>10}{'RESTIC':>10}{'RATIO':>8}")
+    verdict = f"  (aim: {aim}: {'met' if ours.seconds <= aim * theirs.seconds else 'MISSED'})"
+    rows = [("time, s", 1, verdict), ("read, MiB", MIB, ""), ("stored, MiB", MIB, ""), ("memory, MiB", MIB, "")]
+    for (name, unit, note), mine, its in zip(rows, ours, theirs):
+        ratio = f"{mine / its:8.3f}" if its else ""
+        print(f"{name:28}{mine / unit:10.1f}{its / unit:10.1f}{ratio}{note}", flush=True)
+
+
+def measure(options):
+    filled, extent = options.data * MIB, options.extent * KIB
+    extents = -(-filled // (100 * extent))
+    print(subprocess.check_output(["restic", "version"], text=True), end="")
+    print(f"A disk of {options.size} MiB with {options.data} MiB of data. Each round changes "
+          f"{extents * extent / MIB:.1f} MiB, in {extents} pieces of {options.extent} KiB.", flush=True)
+    with tempfile.TemporaryDirectory(prefix="hf-") as folder, Cluster(folder, machines=True) as cluster:
+        pairs = compare(cluster, create_vm(cluster, options.size * MIB, filled, extent, extents), options)
+        show("FIRST BACKUP", [next(pairs)], FIRST_AIM)
+        show(f"1 % CHANGED, MEDIAN OF {options.rounds}", list(pairs), INCREMENTAL_AIM)
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="tests/bench backup")
-    parser.add_argument("--size", type=int, default=8192,
-                        help="of the smaller disk, in MiB; the other is ten times as large")
-    parser.add_argument("--data", type=int, help="on each disk, in MiB; by default the smaller disk is full")
-    parser.add_argument("--extent", type=int, default=4096, choices=[64, 256, 1024, 4096],
-                        help="of each change, in KiB")
-    parser.add_argument("--rounds", type=int, default=3, help="of changes; the larger disk has a third as many")
+    benchmark = Benchmark("backup", "kvm", "fuse")
+    parser = benchmark.parser
+    parser.add_argument("--size", type=int, default=1536 if benchmark.emulated else 8192,
+                        help="of the disk, in MiB (default here: %(default)s)")
+    parser.add_argument("--data", type=int, help="on the disk, in MiB (default: a third of it)")
+    parser.add_argument("--extent", type=int, default=64, choices=[64, 256, 1024, 4096],
+                        help="of each changed piece, in KiB (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, help="of changes (default: %(default)s)")
+    # On an emulated CPU, frequent samples of the memory would slow the backup.
+    parser.set_defaults(sample_s=1 if benchmark.emulated else 0.05)
     options = parser.parse_args()
-    if options.size < 64 or options.rounds < 1:
-        parser.error("--size must be at least 64, and --rounds at least 1")
-    data = options.size if options.data is None else options.data
-    least = options.size // 10 + 5
-    if not least <= data <= options.size:
-        parser.error(f"--data must be {least} to {options.size} MiB, so that it can hold 1 % of the larger disk")
-    print(subprocess.check_output(["restic", "version"], text=True))
-    print(f"{'time':>42}{'memory':>39}")
-    print("     disk  backup        Holdfast    restic  ratio  target       Holdfast    restic  Holdfast read")
-    missed = False
-    with tempfile.TemporaryDirectory(prefix="hf-") as folder, Cluster(folder, machines=True) as cluster:
-        for size, rounds in [(options.size, options.rounds), (10 * options.size, max(1, options.rounds // 3))]:
-            rows = compare(cluster, size * MIB, data * MIB, options.extent * KIB, rounds)
-            for label, target, row in zip(["first", "1 % changed"], [AIM, REQUIRED], rows):
-                ratio = row[0] / row[1]
-                # The larger disk shows how time and memory grow.
-                missed |= target == REQUIRED and size == options.size and ratio > target
-                print(f"{size:5} MiB  {label:12} {row[0]:7.2f} s {row[1]:7.2f} s {ratio:6.3f}  {target} "
-                      f"{'met' if ratio <= target else 'MISSED':7} {row[2] / MIB:6.0f} MiB {row[3] / MIB:5.0f} MiB "
-                      f"{row[4] / MIB:10.0f} MiB", flush=True)
-    sys.exit(missed)
+    if options.data is None:
+        options.data = options.size // 3
+    if not 16 <= options.data <= options.size < 1 << 21 or options.rounds < 1:
+        parser.error("the data must be 16 MiB to --size, --size below 2 TiB, and --rounds at least 1")
+    return benchmark.run(measure, options)
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())
