@@ -149,3 +149,32 @@ fn release(context: &Context, vg: &str) {
         tracing::warn!(vg, "the lock on the volume group is not released yet: {error}");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use cluster::Retention;
+
+    use super::*;
+    use crate::test_store::TestStore;
+
+    #[test]
+    fn a_restarted_node_releases_only_its_own_lock_even_without_the_lun() {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let store = runtime.block_on(TestStore::start(Retention::default()));
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().display();
+        let text = format!("kind = 'lvm'\npath = '{path}'\nvg = 'left'\ndevice = '{path}/lun'");
+        let spec = toml::from_str(&text).unwrap();
+        let inside = runtime.enter();
+        let context = Context::new("san".parse().unwrap(), spec, store.cluster.clone());
+        drop(inside);
+        for (node, stays) in [(NodeId(99), true), (context.me(), false)] {
+            let holder = serde_json::to_vec(&Holder { node }).unwrap();
+            assert!(context.commit(Txn::new().put(key("left"), holder)).unwrap());
+            assert!(context.driver().activate().is_err());
+            let held = context.get::<Holder>(&key("left"), Consistency::Linearizable).unwrap();
+            assert_eq!(held.is_some(), stays, "held by node {node}");
+        }
+        runtime.block_on(store.stop());
+    }
+}

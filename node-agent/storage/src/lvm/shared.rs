@@ -232,13 +232,14 @@ impl BlockDriver for Shared {
     }
 
     fn activate(&self) -> Result<()> {
+        // First: a node that has lost the LUN must not block the others, and gets no probe.
+        lock::release_leftover(&self.context, &self.vg);
         let _busy = self.hold("");
         let lun = self.connect()?;
         // Fails at once while the connection is down.
         self.reservations(&lun)?;
         let group = self.group(&lun)?;
         self.join(&lun)?;
-        lock::release_leftover(&self.context, &self.vg);
         self.sweep(&group);
         Ok(())
     }
