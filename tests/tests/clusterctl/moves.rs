@@ -213,6 +213,23 @@ fn a_disk_moves_into_another_format_while_the_leader_dies_and_back() {
     assert!(document.contains("# the shop") && document.contains("format = \"raw\""), "{document}");
 }
 
+#[test]
+fn a_disk_moves_back_after_its_source_crashed_at_the_commit() {
+    let Some(machines) = Machines::with_crash_points() else { return };
+    machines.node("n1").write("web.img", &vec![7_u8; 1 << 20]);
+    machines.ctl("storage create own --kind local-dir --path /run/own --create").good();
+    machines.ctl("image import web.img --pool own --kind disk").good();
+    let machines = start_web(machines, Work::NONE, "[[disks]]\nimage = \"own/web.img\"\n");
+    let on_source = |path: &str| machines.path_on("n1", Path::new(path));
+    fs::write(on_source("/run/crash"), "moved").unwrap();
+    machines.ctl("vm migrate web n2");
+    wait("the source's agent has crashed", || on_source("/run/crash.hit").exists());
+    wait("the image that was left is deleted", || !on_source("/run/own/web.img").exists());
+    machines.wait_online();
+    wait("the VM has moved back", || machines.ctl("vm migrate web n1").exit == Some(0));
+    assert!(fs::read(on_source("/run/own/web.img")).unwrap() == vec![7_u8; 1 << 20]);
+}
+
 fn lose_process_in_post_copy(node: &str) {
     let Some(mut machines) = with_web(BUSY, HA) else { return };
     let mut both = Vec::new();

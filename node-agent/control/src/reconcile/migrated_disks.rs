@@ -5,8 +5,8 @@
 //! while the VM runs there, and has not gone beyond the generation of the mark: else nobody can tell what has
 //! happened to the other image. One that was not filled to its end stays a disk that no VM boots from.
 //!
-//! Invariant: nothing else in the agent deletes a VM's disk unasked, but a migration that comes again where an
-//! earlier one has left its image.
+//! Invariant: nothing else in the agent deletes a VM's disk unasked, but [`departed_disks`], and a migration that
+//! comes again where an earlier one has left its image.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use cluster::Consistency;
 use proto::NodeId;
 use proto::record::{Phase, Placement};
 
+use super::departed_disks;
 use crate::node::Node;
 use crate::storage::Transit;
 
@@ -28,6 +29,10 @@ pub async fn follow(node: Arc<Node>) {
             tracing::debug!("cannot check migrated disks: {error}");
             false
         });
+        let departed = departed_disks::poll(&node).await.inspect_err(|failure| {
+            tracing::debug!("cannot check departed disks: {failure}");
+        });
+        let is_done = is_done && departed.unwrap_or(false);
         tokio::select! {
             () = node.transit.notified() => {}
             () = tokio::time::sleep(INTERVAL), if !is_done => {}

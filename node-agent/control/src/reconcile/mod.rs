@@ -10,6 +10,7 @@
 
 mod act;
 pub mod crashes;
+pub mod departed_disks;
 pub mod disk_moves;
 pub mod disk_versions;
 pub mod free_space;

@@ -5,13 +5,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use cluster::Consistency;
-use proto::{DiskFormat, Level, Name, Reason, VmSpec, parse_image};
+use proto::{DiskFormat, Level, Name, NodeId, Reason, VmSpec, parse_image};
 use toml_edit::{DocumentMut, value};
 use vmm_core::virtio::Qcow2Header;
 
 use super::volumes::Volumes;
 use crate::failure::Failure;
 use crate::migration::{LocalFiles, MovedDisk};
+use crate::reconcile::departed_disks;
 use crate::storage::{Pools, Transit};
 use crate::store::{Store, Versioned};
 use crate::supervisor::{Launch, Supervisor};
@@ -181,6 +182,18 @@ impl LocalDisks {
         LocalFiles { disks, format: self.format.map(|(format, _)| format), boot: self.boot.clone() }
     }
 
+    /// The records that the commit writes, so that this node deletes its copies after a crash too.
+    pub(super) async fn departures(&self, store: &Store, target: NodeId) -> Vec<(String, Vec<u8>)> {
+        let mut records = Vec::new();
+        for LocalDisk { image, .. } in &self.disks {
+            match departed_disks::record(store, image, target).await {
+                Ok(record) => records.extend(record),
+                Err(failure) => tracing::warn!(%image, "a crash would leave it here: {failure}"),
+            }
+        }
+        records
+    }
+
     /// The VM is another node's now, with them. If it runs there for certain, what is here is worth nothing any more.
     pub(super) async fn leave(
         &self,
@@ -201,7 +214,7 @@ impl LocalDisks {
                     task.log(format!("disk {image} migrated; the source image will be deleted"))
                 }
                 Err(why) => {
-                    task.log(format!("disk {image} migrated; the source image is kept: {why:#}"))
+                    task.log(format!("disk {image} migrated; the source image is kept for now: {why:#}"))
                 }
             }
         }

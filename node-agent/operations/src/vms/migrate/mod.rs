@@ -39,6 +39,7 @@ use crate::migration::{
     CommitOutcome, Handover, MigrationError, Moved, Rest, SourceOptions, ask_target, pause,
     run_source_timed,
 };
+use crate::operation::crash_point;
 use crate::peers::Peers;
 use crate::storage::Transit;
 use crate::store::events::{plain, stamped};
@@ -340,6 +341,7 @@ async fn run(
     let done = copy(vms, task, vm, (target, &told), placement, (user, request), &disks).await;
     match done {
         Ok(Moved { figures, is_confirmed, rest }) => {
+            crash_point("vm.migrate", "moved");
             if rest.is_none() {
                 task.log(pause::describe(&figures));
                 task.log(summary(vm, to, &figures));
@@ -375,6 +377,8 @@ async fn run(
         Err(error) => {
             settle(vms, task, vm, &migrating, &error.to_string()).await;
             drop(job);
+            // The commit may have happened all the same.
+            wake_cleanup();
             Err(error.into())
         }
     }
@@ -482,6 +486,7 @@ async fn copy(
         throttle_limit_percent,
         local: disks.files(),
     };
+    let departures = disks.departures(&vms.store, target).await;
     let mut committed = migrating.value.clone();
     let event = owner::committed(&mut committed, target, &told.from, &told.to, &told.by);
     let replicas = handover::plan(vms, vm, &migrating.value, post_copy).await;
@@ -522,6 +527,9 @@ async fn copy(
                         .by(user);
                 }
                 Err(failure) => return CommitOutcome::Refused(failure.to_string()),
+            }
+            for (key, value) in departures {
+                txn = txn.put(key, value);
             }
             let key = keys::placement(&vm);
             let txn = txn
