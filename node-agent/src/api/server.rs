@@ -107,12 +107,13 @@ fn client_routes(api: &Api, former: Option<Arc<dyn Former>>) -> Routes {
 
 /// Records calls in the node's audit log, once it belongs to a cluster.
 fn recorder(api: &Api) -> Recorder {
-    let api = api.clone();
+    let (api, downloads) = (api.clone(), api.audit.clone());
     Recorder::new(move |entry| {
         if let (Ok(_), Some(log)) = (api.node(), &api.audit) {
             log.record(entry);
         }
     })
+    .with_downloads_in(downloads)
 }
 
 /// The client services for the HTTPS gateway. Only here do a request's headers say who calls.

@@ -8,25 +8,31 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster::tls::{ConnectInfo, PeerIdentity, peer_of};
 use futures::future::BoxFuture;
+use futures::{StreamExt as _, stream};
 use http_body::Frame;
-use http_body_util::BodyExt as _;
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use proto::Reason;
 use proto::v1::AuditEntry;
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
-use super::{OK, subject};
+use super::{Log, OK, subject};
 use crate::access::logins::{LoggedIn, Login};
 use crate::access::{FRAME_MAX, Remote, Rule, first_message, rule};
+use crate::failure::Failure;
 use crate::host::clock::unix_ms;
 
 /// How long the refusal of a call waits for the message that names its subject.
 const SUBJECT_WAIT: Duration = Duration::from_millis(250);
 
-/// The layer. It holds the function that stores an entry.
+/// The layer.
 #[derive(Clone)]
-pub struct Recorder(Arc<dyn Fn(AuditEntry) + Send + Sync>);
+pub struct Recorder {
+    record: Arc<dyn Fn(AuditEntry) + Send + Sync>,
+    /// Takes the entry of a download before its first byte.
+    downloads: Option<Log>,
+}
 
 impl std::fmt::Debug for Recorder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -36,7 +42,12 @@ impl std::fmt::Debug for Recorder {
 
 impl Recorder {
     pub fn new(record: impl Fn(AuditEntry) + Send + Sync + 'static) -> Self {
-        Self(Arc::new(record))
+        Self { record: Arc::new(record), downloads: None }
+    }
+
+    #[must_use]
+    pub fn with_downloads_in(self, downloads: Option<Log>) -> Self {
+        Self { downloads, ..self }
     }
 }
 
@@ -83,9 +94,30 @@ struct Pending {
     recorder: Recorder,
     entry: AuditEntry,
     subject: Arc<OnceLock<String>>,
+    /// The log already has the call as `ok`, so only another outcome is added.
+    is_recorded: bool,
 }
 
 impl Pending {
+    fn take_subject(&mut self) {
+        if self.entry.subject.is_empty() {
+            self.entry.subject = self.subject.get().cloned().unwrap_or_default();
+        }
+    }
+
+    async fn record_download(&mut self) -> Result<(), Failure> {
+        let Some(log) = self.recorder.downloads.clone() else { return Ok(()) };
+        self.take_subject();
+        let entry = AuditEntry { outcome: OK.to_owned(), ..self.entry.clone() };
+        log.record_durably(entry).await.map_err(|error| {
+            let cause = format!("the download cannot be recorded in the audit log: {error}");
+            Failure::new(Reason::Unavailable, cause)
+                .with_remedy("check the disk of the node's data directory, or use another node")
+        })?;
+        self.is_recorded = true;
+        Ok(())
+    }
+
     fn end(mut self, status: &Status) {
         let entry = &mut self.entry;
         if status.code() != Code::Ok {
@@ -104,10 +136,10 @@ impl Pending {
 
 impl Drop for Pending {
     fn drop(&mut self) {
-        if self.entry.subject.is_empty() {
-            self.entry.subject = self.subject.get().cloned().unwrap_or_default();
+        self.take_subject();
+        if !self.is_recorded || self.entry.outcome != OK {
+            (self.recorder.record)(std::mem::take(&mut self.entry));
         }
-        (self.recorder.0)(std::mem::take(&mut self.entry));
     }
 }
 
@@ -212,7 +244,8 @@ where
         let begun = rule.and_then(|rule| Some((rule, begin(rule, request.extensions())?)));
         let Some((rule, entry)) = begun else { return Box::pin(self.inner.call(request)) };
         let subject: Arc<OnceLock<String>> = Arc::default();
-        let pending = Pending { recorder: self.recorder.clone(), entry, subject: subject.clone() };
+        let recorder = self.recorder.clone();
+        let pending = Pending { recorder, entry, subject: subject.clone(), is_recorded: false };
         let (parts, body) = request.into_parts();
         let tapped = Tapped { rule, body: Arc::new(Mutex::new((body, Vec::new()))), subject };
         let answered = self.inner.call(http::Request::from_parts(parts, Body::new(tapped.clone())));
@@ -244,6 +277,70 @@ async fn finish(
         pending.end(&Status::ok(""));
         return response;
     }
-    let (pending, awaits_message) = (Some(pending), subject::notes_answer(rule));
+    if rule.call == "BackupFiles.Download" {
+        return download(response, pending).await;
+    }
+    let (pending, awaits_message) = (Some(pending), !rule.streams);
     response.map(|body| Body::new(Answer { body, pending, awaits_message }))
+}
+
+/// Holds the first message back until the log has the call, so that no crash hides a download.
+async fn download(response: http::Response<Body>, mut pending: Pending) -> http::Response<Body> {
+    let (parts, mut body) = response.into_parts();
+    let first = body.frame().await;
+    let data = first.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()).cloned();
+    if let Some(data) = data {
+        if let Some(message) = first_message(&data) {
+            subject::note_answer(&mut pending.entry, message);
+        }
+        if let Err(failure) = pending.record_download().await {
+            let status = Status::from(failure);
+            pending.end(&status);
+            return status.into_http();
+        }
+    }
+    let body = Body::new(StreamBody::new(stream::iter(first).chain(BodyStream::new(body))));
+    let answer = Answer { body, pending: Some(pending), awaits_message: false };
+    http::Response::from_parts(parts, Body::new(answer))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+
+    use http_body_util::Full;
+
+    use super::*;
+
+    /// One empty gRPC message.
+    const MESSAGE: &[u8] = &[0; 5];
+
+    async fn download_with_log_in(directory: &Path) -> http::Response<Body> {
+        let log = Log::open(directory.join("audit")).unwrap();
+        let recorder = Recorder::new(|_| {}).with_downloads_in(Some(log));
+        let entry = AuditEntry { subject: "web /etc/shadow".to_owned(), ..AuditEntry::default() };
+        let pending = Pending { recorder, entry, subject: Arc::default(), is_recorded: false };
+        let body = Body::new(Full::new(Bytes::from_static(MESSAGE)));
+        download(http::Response::new(body), pending).await
+    }
+
+    #[tokio::test]
+    async fn a_download_is_in_the_log_before_its_first_byte() {
+        let directory = tempfile::tempdir().unwrap();
+        let answer = download_with_log_in(directory.path()).await;
+        let log = fs::read_to_string(directory.path().join("audit/changes.log")).unwrap();
+        assert!(log.contains("web /etc/shadow"), "{log}");
+        assert_eq!(answer.into_body().collect().await.unwrap().to_bytes(), MESSAGE);
+    }
+
+    #[tokio::test]
+    async fn a_download_that_cannot_be_recorded_sends_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("audit"), "not a directory").unwrap();
+        let answer = download_with_log_in(directory.path()).await;
+        let status = Status::from_header_map(answer.headers()).unwrap();
+        assert!(status.message().contains("audit log"), "{status}");
+        assert!(answer.into_body().collect().await.unwrap().to_bytes().is_empty());
+    }
 }

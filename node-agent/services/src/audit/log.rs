@@ -24,6 +24,8 @@ const SUBJECT_CHARS: usize = 1024;
 #[derive(Debug)]
 enum Job {
     Write(Box<AuditEntry>),
+    /// Answers when the entry is on the disk.
+    WriteDurably(Box<AuditEntry>, oneshot::Sender<io::Result<()>>),
     /// Answers when all earlier entries are written.
     Flush(oneshot::Sender<()>),
 }
@@ -43,13 +45,18 @@ impl Log {
         Ok(log)
     }
 
-    pub fn record(&self, mut entry: AuditEntry) {
-        // A client chooses the subject, and terminals show it.
-        let printable = |c: char| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c };
-        entry.subject = entry.subject.trim().chars().take(SUBJECT_CHARS).map(printable).collect();
-        if let Err(error) = self.jobs.try_send(Job::Write(Box::new(entry))) {
+    pub fn record(&self, entry: AuditEntry) {
+        if let Err(error) = self.jobs.try_send(Job::Write(printable(entry))) {
             tracing::warn!("the audit log cannot keep up, and lacks {:?}", error.into_inner());
         }
+    }
+
+    /// Returns when the entry would survive a power cut.
+    pub(super) async fn record_durably(&self, entry: AuditEntry) -> io::Result<()> {
+        let (done, written) = oneshot::channel();
+        // If the writer has ended, this drops `done`.
+        drop(self.jobs.send(Job::WriteDurably(printable(entry), done)).await);
+        written.await.map_err(io::Error::other)?
     }
 
     /// This node's newest matching entries, newest first.
@@ -63,6 +70,13 @@ impl Log {
     }
 }
 
+/// A client chooses the subject, and terminals show it.
+fn printable(mut entry: AuditEntry) -> Box<AuditEntry> {
+    let shown = |c: char| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c };
+    entry.subject = entry.subject.trim().chars().take(SUBJECT_CHARS).map(shown).collect();
+    Box::new(entry)
+}
+
 fn path(directory: &Path, series: &str, age: usize) -> PathBuf {
     directory.join(match age {
         0 => format!("{series}.log"),
@@ -74,15 +88,22 @@ fn write(directory: &Path, mut queue: mpsc::Receiver<Job>) {
     let mut files: [Option<File>; 2] = [None, None];
     let mut failure = LastFailure::default();
     while let Some(job) = queue.blocking_recv() {
-        let entry = match job {
-            Job::Write(entry) => entry,
+        let (entry, done) = match job {
+            Job::Write(entry) => (entry, None),
+            Job::WriteDurably(entry, done) => (entry, Some(done)),
             Job::Flush(done) => {
                 done.send(()).ok();
                 continue;
             }
         };
         let index = usize::from(entry.outcome != OK);
-        match append(directory, SERIES[index], &mut files[index], &entry, FILE_BYTES) {
+        let written = append(directory, SERIES[index], &mut files[index], &entry, FILE_BYTES);
+        if let Some(done) = done {
+            let synced = written.and_then(|()| sync(directory, SERIES[index], &files[index]));
+            done.send(synced).ok();
+            continue;
+        }
+        match written {
             Ok(()) => {
                 failure.end();
             }
@@ -124,6 +145,12 @@ fn append(
         }
     }
     Ok(())
+}
+
+/// Makes the last [`append`] durable. Without an open file, that has rotated the files.
+fn sync(directory: &Path, series: &str, open: &Option<File>) -> io::Result<()> {
+    File::open(path(directory, series, usize::from(open.is_none())))?.sync_data()?;
+    directory.ancestors().take(2).try_for_each(|directory| File::open(directory)?.sync_all())
 }
 
 fn reopen(directory: &Path, series: &str) -> io::Result<File> {

@@ -187,11 +187,6 @@ fn name_in(document: &str) -> Option<String> {
     table.get("name")?.as_str().map(str::to_owned)
 }
 
-/// Whether [`note_answer`] gets the first message of a call's answer.
-pub(super) fn notes_answer(rule: &Rule) -> bool {
-    !rule.streams || rule.call == "BackupFiles.Download"
-}
-
 /// Notes what an answer with the status OK says: a task, a refusal, or a more exact subject.
 pub(super) fn note_answer(entry: &mut AuditEntry, bytes: &[u8]) {
     match entry.call.as_str() {
