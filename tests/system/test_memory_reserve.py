@@ -37,3 +37,5 @@ def test_a_new_node_scales_its_reserve_and_an_upgraded_one_warns():
 
             cluster.ctl(*remedy.split())
             assert (check()["status"], shown()["troubles"]) == ("ok", [])
+            assert shown()["memory_bytes"] == 64 * GIB - 2816 * MIB
+            assert "2.6 GiB besides the agent's own" in node.ctl("node", "show", "n1").stdout

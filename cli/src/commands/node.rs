@@ -8,14 +8,16 @@ mod secret;
 mod selftest;
 
 use clap::Subcommand;
-use proto::v1;
+use proto::documents::NodeDocument;
 use proto::v1::nodes_client::NodesClient;
+use proto::{ByteSize, Name, keys, v1};
 use serde::Serialize;
 
 use super::ha::events::{self, Event};
 use super::usage;
 use crate::connect::Session;
 use crate::failure::{Exit, Failure};
+use crate::files::{Files, Read};
 use crate::output::{self, or_dash, yes};
 
 #[derive(Debug, Subcommand)]
@@ -147,9 +149,10 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
                 eprintln!("note: cannot read the node's events: {failure}");
                 Vec::new()
             });
+            let reserve = host_reserve(session, &node.name).await;
             output::print(format, &Shown { node, events }, |Shown { node, events }| {
                 let events: Vec<String> = events.iter().map(Event::line).collect();
-                node_table(node, &events)
+                node_table(node, &events, reserve)
             })
         }
         Command::Check { node } => check::run(session, client, node).await,
@@ -176,12 +179,12 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let what = format!("rename node {node}");
             let request = v1::RenameNodeRequest { node, name };
             let node = session.call(&what, client.rename(request)).await?;
-            output::print(format, &node, |node| node_table(node, &[]))
+            output::print(format, &node, |node| node_table(node, &[], None))
         }
         Command::Resume { node } => {
             let what = format!("resume node {node}");
             let node = session.call(&what, client.resume(v1::ResumeNodeRequest { node })).await?;
-            output::print(format, &node, |node| node_table(node, &[]))
+            output::print(format, &node, |node| node_table(node, &[], None))
         }
     }
 }
@@ -271,7 +274,15 @@ struct Shown {
     events: Vec<Event>,
 }
 
-fn node_table(node: &v1::Node, events: &[String]) -> String {
+/// `reserved_memory` of the node's document. `None`: it is not set, or cannot be read.
+async fn host_reserve(session: &Session, node: &str) -> Option<ByteSize> {
+    let key = keys::node_document(&node.parse::<Name>().ok()?);
+    let file = Files::new(session).get(&key, Read::Stale).await.ok()?.0?;
+    toml::from_str::<NodeDocument>(std::str::from_utf8(&file.content).ok()?).ok()?.reserved_memory
+}
+
+fn node_table(node: &v1::Node, events: &[String], reserve: Option<ByteSize>) -> String {
+    let reserve = reserve.map(|it| format!("{} besides the agent's own", output::size(it.0)));
     let [cpu_used, disk_io, network_io, uptime] = usage::fields(node.usage.as_ref(), node.cpus);
     let overcommit = Some(node.memory_overcommit).filter(|percent| *percent > 100);
     output::fields([
@@ -284,6 +295,7 @@ fn node_table(node: &v1::Node, events: &[String]) -> String {
         ("links", link::summary(&node.links)),
         ("cpus", node.cpus.to_string()),
         ("memory", format!("{} reserved", memory(node))),
+        ("host reserve", reserve.unwrap_or_default()),
         ("overcommit", overcommit.map(|percent| format!("{percent}%")).unwrap_or_default()),
         ("memory used", node.usage.as_ref().map(memory_used).unwrap_or_default()),
         ("cpu used", cpu_used),
