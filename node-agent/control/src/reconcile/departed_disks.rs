@@ -5,8 +5,7 @@
 //! A copy is deleted only while the migration's target owns the VM, answers, and has the disk. If
 //! the VM or the disk has moved on, the copy may be all that is left, and only the record goes.
 
-use std::os::unix::fs::MetadataExt as _;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use cluster::{Consistency, Txn};
 use proto::record::{DiskClaim, Phase, Placement};
@@ -29,7 +28,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 #[derive(Debug, Serialize, Deserialize)]
 struct Departure {
     target: NodeId,
-    /// See [`lasting_identity`].
+    /// The copy's [`Pools::identity`] at the commit.
     identity: String,
     /// The revision that created the disk's claim. It changes if the disk leaves the VM.
     claimed_at: u64,
@@ -59,36 +58,15 @@ impl Departure {
 pub async fn record(
     store: &Store,
     image: &str,
+    identity: String,
     target: NodeId,
 ) -> Result<Option<(String, Vec<u8>)>, Failure> {
     if store.cluster().level() < Level::TWO {
         return Ok(None);
     }
     let Some(Revision(claimed_at)) = store.claimed_at(image).await? else { return Ok(None) };
-    let (pools, name) = (store.open_pools(Consistency::Stale).await?, image.to_owned());
-    let identity = spawn_blocking(move || lasting_identity(&pools, &name)).await??;
     let key = format!("{PREFIX}{}/{image}", store.cluster().node_id().0);
-    Ok(identity.map(|identity| (key, json(&Departure { target, identity, claimed_at }))))
-}
-
-/// Unlike [`Pools::identity`], it stays the same while a VM writes the image. `None`: the image
-/// does not exist, or its file system keeps no creation times.
-fn lasting_identity(pools: &Pools, image: &str) -> Result<Option<String>, StorageError> {
-    if let Some(pool) = pools.block(&parse_image(image)?.0) {
-        // An inactive pool may list no volumes.
-        activation::activate(&pool)?;
-        return pools.identity(image);
-    }
-    let path = match pools.existing(image) {
-        Err(StorageError::MissingImage { .. }) => return Ok(None),
-        path => path?,
-    };
-    // Inode numbers are reused.
-    let of_file = |file: std::fs::Metadata| {
-        let created = file.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
-        Some(format!("{} {}", file.ino(), created.as_nanos()))
-    };
-    Ok(std::fs::metadata(path).ok().and_then(of_file))
+    Ok(Some((key, json(&Departure { target, identity, claimed_at }))))
 }
 
 /// Settles this node's records, and drops those of removed nodes. Returns whether none is left.
@@ -97,7 +75,8 @@ pub(super) async fn poll(node: &Node) -> Result<bool, Failure> {
     let mut is_done = true;
     for kv in cluster.range(PREFIX, "", 0, Consistency::Linearizable).await?.kvs {
         let Some((source, image)) = kv.key[PREFIX.len()..].split_once('/') else { continue };
-        let is_settled = match (source.parse::<u64>().map(NodeId), serde_json::from_slice(&kv.value)) {
+        let departure = serde_json::from_slice::<Departure>(&kv.value);
+        let is_settled = match (source.parse::<u64>().map(NodeId), departure) {
             (Ok(source), Ok(departure)) if source == node.id => {
                 let settled = settle(node, image, &departure).await.unwrap_or_else(|failure| {
                     tracing::debug!(image, "cannot delete a migrated disk yet: {failure}");
@@ -132,9 +111,9 @@ async fn settle(node: &Node, image: &str, departure: &Departure) -> Result<bool,
         Verdict::Wait => return Ok(false),
     }
     let pools = store.open_pools(Consistency::Stale).await?;
-    let (own, name, recorded) = (pools.clone(), image.to_owned(), departure.identity.clone());
-    let found = spawn_blocking(move || find(&own, &name, &recorded)).await??;
-    let Some(identity) = found else { return Ok(true) };
+    let (own, name) = (pools.clone(), image.to_owned());
+    let found = spawn_blocking(move || identify(&own, &name)).await??;
+    let Some(identity) = found.filter(|it| *it == departure.identity) else { return Ok(true) };
     let (pool, name) = parse_image(image).map_err(StorageError::from)?;
     let (peers, caller) = (node.peers(), Caller::local("migration"));
     let asked = peers.image(departure.target, &caller, pool.as_str(), name);
@@ -150,18 +129,17 @@ async fn settle(node: &Node, image: &str, departure: &Departure) -> Result<bool,
     Ok(is_deleted)
 }
 
-/// The image's [`Pools::identity`], if it is still the recorded one.
-fn find(pools: &Pools, image: &str, recorded: &str) -> Result<Option<String>, StorageError> {
-    let is_same = lasting_identity(pools, image)?.as_deref() == Some(recorded);
-    if is_same { pools.identity(image) } else { Ok(None) }
+fn identify(pools: &Pools, image: &str) -> Result<Option<String>, StorageError> {
+    if let Some(pool) = pools.block(&parse_image(image)?.0) {
+        // An inactive pool may list no volumes.
+        activation::activate(&pool)?;
+    }
+    pools.identity(image)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use proto::VmId;
-    use proto::record::{PoolKind, PoolRecord};
 
     use super::*;
 
@@ -181,23 +159,5 @@ mod tests {
             let placement = Placement { phase, ..Placement::new(VmId(uuid::Uuid::nil()), owner) };
             assert_eq!(departure.verdict(Revision(claimed_at), &placement), expected, "{phase:?}");
         }
-    }
-
-    #[test]
-    fn a_file_is_found_after_writes_but_not_after_its_replacement() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().to_str().unwrap().to_owned();
-        let record = PoolRecord { name: "own".parse().unwrap(), kind: PoolKind::LocalDir, path };
-        let pools = Pools::new(vec![record]);
-        let disk = pools.ensure_disk("own/web", 1 << 20).unwrap();
-        let recorded = lasting_identity(&pools, "own/web").unwrap().unwrap();
-        fs::write(&disk, [1; 512]).unwrap();
-        assert!(find(&pools, "own/web", &recorded).unwrap().is_some());
-        let other = directory.path().join("other");
-        fs::write(&other, [1; 512]).unwrap();
-        fs::rename(&other, &disk).unwrap();
-        assert_eq!(find(&pools, "own/web", &recorded).unwrap(), None);
-        fs::remove_file(&disk).unwrap();
-        assert_eq!(find(&pools, "own/web", &recorded).unwrap(), None);
     }
 }

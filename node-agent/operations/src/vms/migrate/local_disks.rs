@@ -185,10 +185,12 @@ impl LocalDisks {
     /// The records that the commit writes, so that this node deletes its copies after a crash too.
     pub(super) async fn departures(&self, store: &Store, target: NodeId) -> Vec<(String, Vec<u8>)> {
         let mut records = Vec::new();
-        for LocalDisk { image, .. } in &self.disks {
-            match departed_disks::record(store, image, target).await {
+        for disk in &self.disks {
+            match departure(store, disk, target).await {
                 Ok(record) => records.extend(record),
-                Err(failure) => tracing::warn!(%image, "a crash would leave it here: {failure}"),
+                Err(failure) => {
+                    tracing::warn!(image = %disk.image, "a crash would leave it here: {failure}");
+                }
             }
         }
         records
@@ -213,9 +215,9 @@ impl LocalDisks {
                 Ok(()) => {
                     task.log(format!("disk {image} migrated; the source image will be deleted"))
                 }
-                Err(why) => {
-                    task.log(format!("disk {image} migrated; the source image is kept for now: {why:#}"))
-                }
+                Err(why) => task.log(format!(
+                    "disk {image} migrated; the source image is kept for now: {why:#}"
+                )),
             }
         }
     }
@@ -243,6 +245,27 @@ fn with_format(
     }
     let is_changed = moved.iter().any(|(_, disk)| disk.format != format);
     Ok(is_changed.then(|| document.to_string()))
+}
+
+/// The guest is paused: a file no longer changes, and there is no time to ask a block driver.
+async fn departure(
+    store: &Store,
+    disk: &LocalDisk,
+    target: NodeId,
+) -> Result<Option<(String, Vec<u8>)>, Failure> {
+    let identity = match disk.identity.clone() {
+        Identity::Volume(identity) => identity,
+        Identity::Inode(inode) => {
+            let (pools, image) = (store.open_pools(Consistency::Stale).await?, disk.image.clone());
+            let identify = move || -> Result<Option<String>, Failure> {
+                let is_same = std::fs::metadata(pools.existing(&image)?)?.ino() == inode;
+                Ok(pools.identity(&image)?.filter(|_| is_same))
+            };
+            tokio::task::spawn_blocking(identify).await??
+        }
+    };
+    let Some(identity) = identity else { return Ok(None) };
+    departed_disks::record(store, &disk.image, identity, target).await
 }
 
 async fn mark(store: &Store, disk: LocalDisk, transit: Transit) -> anyhow::Result<()> {

@@ -486,7 +486,6 @@ async fn copy(
         throttle_limit_percent,
         local: disks.files(),
     };
-    let departures = disks.departures(&vms.store, target).await;
     let mut committed = migrating.value.clone();
     let event = owner::committed(&mut committed, target, &told.from, &told.to, &told.by);
     let replicas = handover::plan(vms, vm, &migrating.value, post_copy).await;
@@ -528,7 +527,7 @@ async fn copy(
                 }
                 Err(failure) => return CommitOutcome::Refused(failure.to_string()),
             }
-            for (key, value) in departures {
+            for (key, value) in disks.departures(&vms.store, target).await {
                 txn = txn.put(key, value);
             }
             let key = keys::placement(&vm);
