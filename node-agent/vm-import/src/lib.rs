@@ -51,7 +51,7 @@ pub use proxmox::guest::plan_proxmox_guest;
 pub use report::{Report, Setting};
 pub use vma::VmaReader;
 pub use vmx::disks_elsewhere;
-pub use xva::{XvaReader, is_xva};
+pub use xva::{XvaChecksums, XvaReader, is_xva};
 
 /// The largest VM definition that is read, in bytes.
 pub const DEFINITION_MAX: usize = 4 << 20;

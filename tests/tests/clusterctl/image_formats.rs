@@ -121,7 +121,8 @@ fn compressed_and_archived_disks_are_unpacked_but_initrds_are_not() {
         "echo notes >README; qemu-img convert -O vmdk -o subformat=monolithicFlat base.raw 'a b.vmdk'
          mkdir Ref:7; echo '<value/>' >ova.xml; : >Ref:7/00000001
          block() { dd if=base.raw of=Ref:7/0000000$2 bs=1M skip=$1 count=1 status=none; }
-         block 0 0; block 2 3; block 3 4; block 8 9",
+         block 0 0; block 2 3; block 3 4; block 8 9
+         sha1sum <Ref:7/00000003 | head -c 40 >Ref:7/00000003.checksum",
     );
     for pack in [
         "gzip <base.raw",
@@ -190,6 +191,11 @@ fn a_wrong_file_is_named_for_what_it_is() {
         ("echo '<!DOCTYPE html><p>404' >f", "f --kind disk", "web page"),
         ("echo 'Not Found' >f", "f", "text file"),
         ("echo x >a.ovf; tar -cf f a.ovf base.raw", "f --kind disk", "vm import"),
+        (
+            "mkdir R; echo >ova.xml; echo >R/0; echo 0 >R/0.checksum; tar -cf f ova.xml R/*",
+            "f",
+            "does not match its checksum",
+        ),
         ("cp base.raw b.raw; tar -cf f b.raw base.raw", "f", "several images"),
         ("xz -0 <base.raw | head -c 100000 >f", "f", "truncated"),
         (cut("vmdk", "100k").as_str(), "f", "truncated"),

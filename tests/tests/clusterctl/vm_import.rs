@@ -239,11 +239,17 @@ fn an_xva_brings_all_its_disks() {
     node.write("ova.xml", include_bytes!("../../../node-agent/vm-import/samples/ova.xml"));
     node.write("Ref:5/00000000", &disk(1));
     node.write("Ref:4/00000000", &disk(2));
-    shell(&node, "tar -cf cut.xva ova.xml Ref:4/*; tar -czf files.xva ova.xml Ref:*/*");
+    shell(
+        &node,
+        "sha1sum <Ref:5/00000000 | head -c 40 >Ref:4/00000000.checksum
+         tar -cf damaged.xva ova.xml Ref:*/*; mv Ref:4/00000000.checksum Ref:5
+         tar -cf cut.xva ova.xml Ref:4/*; tar -czf files.xva ova.xml Ref:*/*",
+    );
     let before = pool_files(&node);
     import(&node, "cut.xva").refused(2, &["truncated"]);
+    import(&node, "damaged.xva").refused(2, &["does not match its checksum"]);
     assert_eq!(pool_files(&node), before);
-    import(&node, "files.xva").good();
+    assert!(import(&node, "files.xva").good().contains("1 of 2 blocks were not verified"));
     assert_disks(&node, "files", &[disk(1), disk(2)]);
     assert_eq!(spec(&node, "files").nics[0].mac.as_deref(), Some("02:00:00:00:00:07"));
 }

@@ -5,6 +5,8 @@
 use std::cell::Cell;
 use std::io::{self, Read};
 
+use vm_import::XvaChecksums;
+
 use super::compression::too_large;
 use super::confined::Program;
 use super::format::{Format, OVA, SECTOR, read};
@@ -58,7 +60,8 @@ impl Archive {
             if member == "ova.xml" && archive.members.is_empty() {
                 let size_bytes = job.volume.map(|_| Xva::measure(job, name, staged)).transpose()?;
                 let disk = job.stage_disk(size_bytes.unwrap_or(0))?;
-                xva = Some(Xva { disk, blocks: XvaBlocks::default() });
+                let (blocks, checksums) = (XvaBlocks::default(), XvaChecksums::default());
+                xva = Some(Xva { disk, blocks, checksums });
             } else if let Some(xva) = &mut xva {
                 xva.add(name, &member, &mut entry)?;
                 job.progress.report("unpacking", name, xva.blocks.size_bytes, None)?;
@@ -72,6 +75,9 @@ impl Archive {
             // The reader has taken the first of the two empty blocks that end an archive.
             if tar.into_inner().input.head(SECTOR)?.is_empty() {
                 return Err(invalid(name, "it is truncated: export it again"));
+            }
+            if let Some(warning) = xva.checksums.warning() {
+                tracing::warn!(file = %shown(name), "{}", warning.detail);
             }
             xva.disk.set_len(xva.blocks.size_bytes).map_err(io_failure)?;
             archive.members.push((name.to_owned(), xva.disk));
@@ -192,6 +198,7 @@ impl Read for Rationed<'_> {
 struct Xva {
     disk: Staged,
     blocks: XvaBlocks,
+    checksums: XvaChecksums,
 }
 
 impl Xva {
@@ -216,6 +223,7 @@ impl Xva {
 
     fn add(&mut self, name: &str, member: &str, content: impl Read) -> Result<(), Failure> {
         let data = Input::new(member, None, content).head(XvaBlocks::BLOCK_MAX + 1)?;
+        self.checksums.add(member, &data).map_err(|error| invalid(name, error))?;
         match self.blocks.place(member, data.len() as u64).map_err(|why| invalid(name, why))? {
             Some(offset) => self.disk.write_at(&data, offset).map_err(io_failure),
             None => Ok(()),

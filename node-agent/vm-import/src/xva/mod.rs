@@ -3,8 +3,9 @@
 //! It is a tar archive. `ova.xml` comes first, then the blocks of each disk as `Ref:ID/NUMBER`. A
 //! number that is left out stands for a block of zeros, as long as the disk's first block. An empty
 //! member takes a number but no space. The first and the last block are always there, so a disk is
-//! complete if it reaches its size. The checksums that follow the blocks are not verified.
+//! complete if it reaches its size.
 
+mod checksums;
 mod objects;
 #[cfg(test)]
 mod tests;
@@ -14,8 +15,9 @@ use std::io::{self, Read};
 
 use proto_types::Level;
 
+pub use self::checksums::XvaChecksums;
 use self::objects::Objects;
-use crate::{DEFINITION_MAX, Error, Options, Plan, ova, text, xml};
+use crate::{DEFINITION_MAX, Error, Options, Plan, Setting, ova, text, xml};
 
 const DESCRIPTION: &str = "ova.xml";
 /// Blocks have 1 MiB.
@@ -107,15 +109,17 @@ impl<R: Read> XvaReader<R> {
 
     /// Calls `write` with a device, an offset and data, for every part of the disks that the archive
     /// stores. The rest of the disks is zeros. No byte is written twice or beyond its device.
+    /// Returns the warning of [`XvaChecksums`]. A block is written before it is verified.
     ///
     /// # Errors
     /// The archive is damaged or truncated, or `write` fails.
     pub fn extract(
         mut self,
         mut write: impl FnMut(u8, u64, &[u8]) -> io::Result<()>,
-    ) -> Result<(), Error> {
-        let mut data = Vec::new();
+    ) -> Result<Option<Setting>, Error> {
+        let (mut data, mut checksums) = (Vec::new(), XvaChecksums::default());
         while let Some(name) = next_member(&mut self.input, &mut data)? {
+            checksums.add(&name, &data)?;
             let Some((directory, number)) = name.split_once('/') else { continue };
             let disk = self.disks.iter_mut().find(|disk| disk.directory == directory);
             let Some((disk, number)) = disk.zip(number.parse::<u64>().ok()) else { continue };
@@ -127,7 +131,7 @@ impl<R: Read> XvaReader<R> {
         }
         io::copy(&mut self.input.by_ref().take(ova::TRAILER_MAX), &mut io::sink())?;
         if self.disks.iter().all(|disk| disk.end >= disk.size_bytes) {
-            Ok(())
+            Ok(checksums.warning())
         } else {
             Err(Error::Truncated)
         }

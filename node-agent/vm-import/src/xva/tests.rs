@@ -97,3 +97,23 @@ fn every_disk_is_extracted_whole_or_not_at_all() {
         assert!(error.to_string().contains("damaged"), "{error}");
     }
 }
+
+#[test]
+fn a_sha1_is_verified_and_other_checksums_give_a_warning() {
+    // Of "abc", from FIPS 180.
+    let sha1 = "a9993e364706816aba3e25717850c26c9cd0d89d";
+    let checked = |members: &[(&str, &str)]| -> Result<Option<String>, Error> {
+        let mut checksums = XvaChecksums::default();
+        for (name, content) in members {
+            checksums.add(&format!("Ref:4/{name}"), content.as_bytes())?;
+        }
+        Ok(checksums.warning().map(|line| line.detail))
+    };
+    assert_eq!(checked(&[("0", "abc"), ("0.checksum", sha1)]).unwrap(), None);
+    let mixed = [("0", "abc"), ("0.checksum", sha1), ("1", "a"), ("1.xxhash", "0"), ("2", "b")];
+    assert!(checked(&mixed).unwrap().unwrap().starts_with("2 of 3 blocks"));
+    for block in [("1", "abd"), ("0", "abc")] {
+        let error = checked(&[block, ("1.checksum", sha1)]).unwrap_err();
+        assert!(error.to_string().contains("`Ref:4/1` does not match"), "{error}");
+    }
+}

@@ -255,7 +255,7 @@ impl<'a> Reader<'a> {
         if may_repeat && !plan.snippets.is_empty() {
             return Ok(Pass::NeedsSnippets(Box::new(plan)));
         }
-        self.devices(plan, |write| archive.extract(write))
+        self.devices(plan, |write| archive.extract(write).map(|()| None))
     }
 
     fn xva(&self, input: impl Read) -> Result<Pass, Failure> {
@@ -265,13 +265,14 @@ impl<'a> Reader<'a> {
         self.devices(plan, |write| archive.extract(write))
     }
 
-    /// Reviews an archive's plan, and stages the raw disks that `extract` writes.
+    /// Reviews an archive's plan, and stages the raw disks that `extract` writes. It may return a
+    /// warning for the report.
     fn devices(
         &self,
         plan: Plan,
-        extract: impl FnOnce(&mut WriteDisk<'_>) -> Result<(), Error>,
+        extract: impl FnOnce(&mut WriteDisk<'_>) -> Result<Option<Setting>, Error>,
     ) -> Result<Pass, Failure> {
-        let plan = Box::new(self.reviewed(Ok(plan))?);
+        let mut plan = Box::new(self.reviewed(Ok(plan))?);
         if self.stops_at(&plan) {
             return Ok(Pass::Archive(plan, Contents::default()));
         }
@@ -292,7 +293,7 @@ impl<'a> Reader<'a> {
             reported.map_err(io::Error::other)?;
             devices.get(&id).map_or(Ok(()), |staged| staged.write_at(data, offset))
         });
-        extracted.map_err(|error| self.failure(error))?;
+        plan.report.ignored.extend(extracted.map_err(|error| self.failure(error))?);
         Ok(Pass::Archive(plan, Contents { devices, ..Contents::default() }))
     }
 
