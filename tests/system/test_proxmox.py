@@ -41,6 +41,8 @@ def test_tokens_and_tickets(pve, cluster):
     assert cluster.api().get("/api2/json/version").status_code == 401
     with pytest.raises(AuthenticationError):
         pve.connect(password="not the password")
+    question = {"username": pve.user, "password": PASSWORD, "path": "/", "privs": "Sys.Modify"}
+    assert cluster.api().post("/api2/json/access/ticket", data=question).status_code == 400
 
     api = pve.connect(password=PASSWORD)
     # As after an hour: the old ticket is sent as the password.

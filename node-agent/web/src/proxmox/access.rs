@@ -51,14 +51,13 @@ fn privileges(calls: &[String]) -> Privileges {
     allowed.flat_map(|(_, names)| names.split(' ')).collect()
 }
 
-/// What the caller's grants allow on a VM.
+/// What the caller's grants allow on a VM that the caller sees.
 fn granted(session: &Session, vm: &Vm) -> Privileges {
     let covering = session.grants.iter().filter(|it| it.vm == vm.name || vm.tags.contains(&it.tag));
     let mut found: Privileges = covering.flat_map(|grant| privileges(&grant.calls)).collect();
     found.retain(|name| name.starts_with("VM."));
     // A clone needs a tag of the caller's own. Of a template, it needs no more than sight.
-    let may_clone =
-        if vm.template { found.contains("VM.Audit") } else { found.contains("VM.Allocate") };
+    let may_clone = vm.template || found.contains("VM.Allocate");
     found.remove("VM.Clone");
     found.extend((may_clone && !session.create_tags.is_empty()).then_some("VM.Clone"));
     found
@@ -163,5 +162,14 @@ mod tests {
         for (call, _) in PRIVILEGES {
             assert!(calls.contains(&call.to_owned()), "{call}");
         }
+    }
+
+    #[test]
+    fn a_template_that_only_a_role_shows_can_be_cloned_with_a_tag() {
+        let session = Session { create_tags: vec!["team".to_owned()], ..Session::default() };
+        let template = Vm { template: true, ..Vm::default() };
+        assert_eq!(granted(&session, &template), Privileges::from(["VM.Clone"]));
+        assert!(granted(&session, &Vm::default()).is_empty());
+        assert!(granted(&Session::default(), &template).is_empty());
     }
 }

@@ -19,6 +19,12 @@ const CHALLENGE: &str = "PVE:!tfa!";
 
 /// `POST access/ticket`: a login, its second step, or a renewal with the old ticket as the password.
 pub(super) async fn ticket(anonymous: &Client, mut params: Params) -> Result<Reply> {
+    // With these, Proxmox answers whether the user has a right. A login's success would mean yes.
+    for key in ["path", "privs"] {
+        if params.take(key).is_some_and(|value| !value.is_empty()) {
+            return Err(Error::parameter(key, "a login checks no rights: use access/permissions"));
+        }
+    }
     let mut username = params.required("username")?;
     if let Some(realm) = params.take("realm").filter(|_| !username.contains('@')) {
         username = format!("{username}@{realm}");

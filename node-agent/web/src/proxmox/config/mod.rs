@@ -33,6 +33,7 @@ use self::drives::Drives;
 pub(super) use self::drives::{disk_in, foreign_slots, format_word, is_slot, own_unused};
 pub(super) use self::firmware::name_state_pool;
 pub(super) use self::names::{name_keys, own_names, set_name, shown_name};
+pub(super) use self::nics::slots as nic_slots;
 pub(super) use self::pending::{list_pending, revert};
 pub(super) use self::settings::{check_pool, set_pool};
 use super::wire::{Error, Params, Result, items};

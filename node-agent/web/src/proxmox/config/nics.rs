@@ -11,7 +11,7 @@ use super::{
 use crate::proxmox::wire::{flag, items, number, scaled};
 
 /// The slot of each NIC, in the order of the document.
-pub(super) fn slots(spec: &VmSpec) -> Vec<String> {
+pub(in crate::proxmox) fn slots(spec: &VmSpec) -> Vec<String> {
     let is_slot = |slot: &&str| matches!(numbered(slot), ("net", Some(0..32)));
     let wanted: Vec<_> = spec.nics.iter().map(|nic| nic.slot.as_deref().filter(is_slot)).collect();
     assign_slots(&wanted, &mut Vec::new(), (0..32).map(|number| format!("net{number}")))

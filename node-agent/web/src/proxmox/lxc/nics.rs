@@ -6,10 +6,11 @@ use proto::VmSpec;
 use serde_json::{Map, Value};
 
 use super::{is_slot, keep, kept, options};
-use crate::proxmox::wire::Params;
+use crate::proxmox::config::nic_slots;
+use crate::proxmox::wire::{Error, Params, Result};
 
 /// Returns the VM's `netN` and `ipconfigN`.
-pub(super) fn translate(spec: &mut VmSpec, slot: &str, value: &str) -> (String, String) {
+pub(super) fn translate(spec: &mut VmSpec, slot: &str, value: &str) -> Result<(String, String)> {
     let (mut nic, mut addresses, mut own) = (vec!["virtio".to_owned()], Vec::new(), Vec::new());
     for (name, value) in options(value) {
         let option = format!("{name}={value}");
@@ -18,19 +19,21 @@ pub(super) fn translate(spec: &mut VmSpec, slot: &str, value: &str) -> (String, 
             ("hwaddr", _) => nic[0] = format!("virtio={value}"),
             ("name", _) | ("ip" | "ip6", "manual") | ("host-managed", "0") => own.push(option),
             ("ip" | "ip6" | "gw" | "gw6", _) => addresses.push(option),
+            ("model" | "volume", _) => {
+                let why = format!("a container's NIC has no model: remove `{value}`");
+                return Err(Error::parameter(slot, why));
+            }
             _ => nic.push(option),
         }
     }
     keep(spec, &format!("{slot}-lxc"), &own.join(","));
-    (nic.join(","), addresses.join(","))
+    Ok((nic.join(","), addresses.join(",")))
 }
 
 /// The name that the container sees.
 fn interface(spec: &VmSpec, slot: &str) -> String {
-    match spec.nics.iter().position(|nic| nic.slot.as_deref() == Some(slot)) {
-        Some(index) => format!("eth{index}"),
-        None => slot.replacen("net", "eth", 1),
-    }
+    let index = nic_slots(spec).iter().position(|other| other == slot);
+    format!("eth{}", index.unwrap_or_default())
 }
 
 /// After a change: forgets the options of removed NICs, and warns of names that have no effect.

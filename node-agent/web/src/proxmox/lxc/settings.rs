@@ -84,19 +84,18 @@ pub(super) fn apply(
     let given = params.0.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let mut gone = Vec::new();
     for (key, value) in deleted.iter().map(|key| (key.as_str(), "")).chain(given) {
-        let is_nic = is_slot(key, "net", 32);
+        let (is_nic, is_shared) = (is_slot(key, "net", 32), key == "pool" || SHARED.contains(&key));
         let mut pass = |key: &str, value: String| {
             of_vm.0.insert(key.to_owned(), value);
         };
         match key {
-            _ if value.is_empty() && (is_nic || SHARED.contains(&key)) => gone.push(key),
-            _ if SHARED.contains(&key) => pass(key, value.to_owned()),
+            _ if value.is_empty() && (is_nic || is_shared) => gone.push(key),
+            _ if is_shared => pass(key, value.to_owned()),
             _ if is_nic => {
-                let (nic, addresses) = nics::translate(spec, key, value);
+                let (nic, addresses) = nics::translate(spec, key, value)?;
                 pass(key, nic);
                 pass(&key.replacen("net", "ipconfig", 1), addresses);
             }
-            "pool" if !value.is_empty() => pass(key, value.to_owned()),
             "password" => pass("cipassword", value.to_owned()),
             // A VM's keys arrive escaped once more.
             "ssh-public-keys" => pass("sshkeys", value.replace('%', "%25")),

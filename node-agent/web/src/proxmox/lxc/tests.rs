@@ -71,6 +71,28 @@ fn a_change_leaves_the_other_keys_alone() {
 }
 
 #[test]
+fn a_nic_is_named_by_its_position_and_has_no_model() {
+    let mut spec = native();
+    // The NIC without a slot gets net0, but comes second.
+    spec.nics.push(spec.nics[0].clone());
+    spec.nics[0].slot = Some("net1".to_owned());
+    let shown = settings::show(&spec, &context());
+    assert!(shown["net0"].as_str().unwrap().starts_with("name=eth1,"), "{shown:?}");
+    for value in ["bridge=lan,model=e1000", "virtio,bridge=lan"] {
+        assert!(apply(&mut spec, &[], &[("net0", value)]).unwrap_err().contains("has no model"));
+    }
+}
+
+#[test]
+fn a_container_leaves_its_pool() {
+    let mut spec = native();
+    apply(&mut spec, &[], &[("pool", "team")]).unwrap();
+    assert_eq!(spec.proxmox["pool"], "team");
+    apply(&mut spec, &["pool"], &[]).unwrap();
+    assert_eq!(spec, native());
+}
+
+#[test]
 fn a_detached_volume_is_kept_and_the_root_disk_stays() {
     let mut spec = native();
     apply(&mut spec, &["mp0"], &[]).unwrap();
