@@ -5,23 +5,12 @@
 #[allow(dead_code)]
 #[path = "../../../node-agent/operations/src/images/checksum.rs"]
 mod checksum;
+mod failure;
 #[allow(dead_code)]
 #[path = "../../../node-agent/operations/src/images/url.rs"]
 mod url;
 
 use libfuzzer_sys::fuzz_target;
-
-/// Stands in for the agent's error.
-mod failure {
-    #[derive(Debug)]
-    pub(crate) struct Failure;
-
-    impl Failure {
-        pub(crate) fn new(_: proto::Reason, _: impl Into<String>) -> Self {
-            Self
-        }
-    }
-}
 
 fuzz_target!(|data: &[u8]| {
     let text = String::from_utf8_lossy(data);

@@ -7,9 +7,8 @@ mod plan;
 use libfuzzer_sys::fuzz_target;
 use vm_import::Format;
 
-fuzz_target!(|data: &[u8]| {
-    let (definition, options) = (data, plan::options());
+fuzz_target!(|definition: &[u8]| {
     if Format::detect(definition) == Some(Format::Libvirt) {
-        plan::check(vm_import::plan(definition, &options));
+        plan::check_levels(|options, level| vm_import::plan_at(definition, options, level));
     }
 });

@@ -19,7 +19,9 @@ fuzz_target!(|data: &[u8]| {
     let mut reader = OvaReader::new(bytes.as_slice());
     while let Ok(Some(member)) = reader.next_member() {
         match member {
-            Member::Descriptor(text) => plan::check(vm_import::plan(&text, &plan::options())),
+            Member::Descriptor(text) => {
+                plan::check_levels(|options, level| vm_import::plan_at(&text, options, level));
+            }
             Member::File { name, size_bytes } => {
                 assert!(!name.contains('/') && name != "..");
                 let Ok(read) = io::copy(&mut reader, &mut io::sink()) else { return };

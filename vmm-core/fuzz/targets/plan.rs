@@ -1,5 +1,6 @@
 //! What must hold for the plan of any VM import.
 
+use proto::Level;
 use vm_import::{Error, Options, Plan, Source};
 
 pub fn options() -> Options {
@@ -10,7 +11,13 @@ pub fn options() -> Options {
     options
 }
 
-pub fn check(planned: Result<Plan, Error>) {
+/// Plans for a cluster without feature level 2 or the Q35 machine, and for one with both.
+pub fn check_levels(plan: impl Fn(&Options, Level) -> Result<Plan, Error>) {
+    check(plan(&options(), Level(1)));
+    check(plan(&Options { pc: true, ..options() }, Level::TWO));
+}
+
+fn check(planned: Result<Plan, Error>) {
     let plan = match planned {
         Ok(plan) => plan,
         Err(error) => return assert!(!error.to_string().contains(char::is_control)),
@@ -31,6 +38,10 @@ pub fn check(planned: Result<Plan, Error>) {
         assert!(sibling.is_none_or(|name| !name.contains('/') && name != ".."), "{image:?}");
     }
     if report.blocking.is_empty() {
+        if let Some(firewall) = &plan.firewall {
+            let text = toml::to_string(firewall).unwrap();
+            proto::document::parse::<proto::documents::VmFirewallDocument>(&text).unwrap();
+        }
         plan.spec.validate().unwrap();
     }
 }

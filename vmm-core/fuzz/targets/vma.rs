@@ -18,7 +18,7 @@ fuzz_target!(|data: &[u8]| {
         headers.for_each(|header| seal(header, 24));
     }
     let Ok(reader) = VmaReader::open(bytes.as_slice()) else { return };
-    plan::check(reader.plan(&plan::options()));
+    plan::check_levels(|options, level| reader.plan_at(options, level));
     let _ = reader.extract(|device, offset, data| {
         let size = &bytes[4096 + usize::from(device) * 32 + 8..][..8];
         assert!(offset + data.len() as u64 <= u64::from_be_bytes(size.try_into().unwrap()));
