@@ -62,13 +62,6 @@ impl ThinPool {
         device.remove()
     }
 
-    /// Removes both devices of a volume, without flushing them. Idempotent.
-    pub fn deactivate(&self, name: &str) -> Result<()> {
-        self.wait_until_closed(name);
-        let _state = lock(&self.shared.state);
-        self.remove_devices(name)
-    }
-
     /// The space that an active volume has, including what it shares with others.
     pub fn mapped_bytes(&self, name: &str) -> Result<u64> {
         let status = self.volume_device(name).status()?;
