@@ -4,7 +4,6 @@ import json
 import time
 from contextlib import contextmanager
 
-import pytest
 from cluster import run, wait
 from writer import Writer, assert_instant, read_image
 
@@ -44,7 +43,6 @@ def stop_and_check(vm):
     assert_instant([read_image(path) for path in vm.images()], earliest, vm.progress() + 1)
 
 
-@pytest.mark.quick
 def test_a_switch_reboot_restarts_no_vm(machines):
     vm = start(machines, "web")
     before = machines.json("vm", "show", "web")
