@@ -1,16 +1,18 @@
 """A pytest plugin that runs in emulated nodes the tests which this host's kernel cannot run.
 
 After the other tests, tests/in-node runs one pytest per module. That one writes its reports to a file, and this one
-publishes them as its own. A test without a complete report fails.
+publishes them as its own. A test without a complete report fails. With `--two-processes`, a second pytest on this host
+runs every other module, and reports in the same way.
 """
 
 import json
 import os
 import shlex
+import signal
 import subprocess
 import sys
 import tempfile
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import cache
 from pathlib import Path
 
@@ -20,6 +22,9 @@ from guests import has_bridge_conntrack, supports
 HERE = Path(__file__).parent
 # Set only inside a node.
 REPORTS = os.environ.get("HOLDFAST_NODE_REPORTS")
+# Set only in the second process on the host.
+SECOND_REPORTS = os.environ.get("HOLDFAST_SECOND_REPORTS")
+OWN_NETWORK = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
 
 # The arguments of the marker `needs`, and whether this host provides them.
 PROBES = {
@@ -71,7 +76,7 @@ def without_module(name):
 
 
 class Job:
-    """The queued tests of one module."""
+    """Tests that another pytest runs. A node gets those of one module."""
 
     def __init__(self, items, directory):
         self.items, self.name = items, items[0].path.name
@@ -79,13 +84,15 @@ class Job:
         self.selection.write_text("\n".join(item.nodeid for item in items))
         self.reports.touch()
 
+    def command(self):
+        return [*OWN_NETWORK, sys.executable, "-m", "pytest", "-v", "-rfE", f"@{self.selection}"]
+
     def queue_line(self):
         kept = [f"{key}={value}" for key, value in os.environ.items()
                 if key.startswith("HOLDFAST_") or key in ("PATH", "PYTHONPYCACHEPREFIX")]
         # Importing the other plugins would take longer than most tests.
         arguments = [*kept, f"HOLDFAST_NODE_REPORTS={self.reports}", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1",
-                     "unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh",
-                     sys.executable, "-m", "pytest", "-p", "pytest_timeout", "-v", "-rfE", f"@{self.selection}"]
+                     *self.command(), "-p", "pytest_timeout"]
         return f"{self.name}\tenv\t{HERE}\t{shlex.join(arguments)}\n"
 
     def publish(self, config):
@@ -96,7 +103,7 @@ class Job:
             own = [report for report in reports if report.nodeid == item.nodeid]
             if not own or own[-1].when != "teardown":
                 own = [pytest.TestReport(item.nodeid, item.location, {}, "failed",
-                                         "its node did not finish this test: see the output of tests/in-node", "call")]
+                                         "its node or process did not finish this test: see the output above", "call")]
             item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
             for report in own:
                 if isinstance(report.longrepr, list):  # JSON has no tuple for a skip's reason.
@@ -126,28 +133,60 @@ def run_in_nodes(config, items):
             job.publish(config)
 
 
+@contextmanager
+def second_process(session):
+    """Takes every other module from the session, and runs those meanwhile."""
+    taken = sorted({item.path for item in session.items})[1::2]
+    if not taken:
+        yield
+        return
+    with tempfile.TemporaryDirectory(prefix="reports.") as directory, Path(directory, "log").open("w+") as log:
+        job = Job([item for item in session.items if item.path in taken], Path(directory))
+        session.items = [item for item in session.items if item.path not in taken]
+        env = {**os.environ, "HOLDFAST_SECOND_REPORTS": str(job.reports)}
+        with subprocess.Popen(job.command(), cwd=HERE, env=env, stdin=subprocess.DEVNULL, stdout=log,
+                              stderr=log) as process:
+            try:
+                yield
+            except BaseException:
+                # Unlike SIGTERM, this lets its fixtures stop their agents.
+                process.send_signal(signal.SIGINT)
+                raise
+        if process.returncode not in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED):
+            log.seek(0)
+            print(f"\nthe second pytest ended with status {process.returncode}:\n{log.read()[-4000:]}")
+        job.publish(session.config)
+
+
 class OnHost:
     @pytest.hookimpl(wrapper=True)
     def pytest_runtestloop(self, session):
-        queued = [] if session.config.option.collectonly else list(filter(needs_node, session.items))
+        options = session.config.option
+        queued = [] if options.collectonly else list(filter(needs_node, session.items))
         session.items = [item for item in session.items if item not in queued]
-        result = yield
+        with second_process(session) if options.two_processes and not options.collectonly else nullcontext():
+            result = yield
         if queued:
             run_in_nodes(session.config, queued)
         return result
 
 
-class InNode:
-    def __init__(self, config):
-        self.config = config
+class Reporter:
+    def __init__(self, config, path):
+        self.config, self.path = config, path
         # A retry replaces the reports of the first try.
-        Path(REPORTS).write_text("")
+        Path(path).write_text("")
 
     def pytest_runtest_logreport(self, report):
         data = self.config.hook.pytest_report_to_serializable(config=self.config, report=report)
-        with open(REPORTS, "a") as file:
+        with open(self.path, "a") as file:
             print(json.dumps(data), file=file)
 
 
+def pytest_addoption(parser):
+    parser.addoption("--two-processes", action="store_true", help="run two modules at a time on the host")
+
+
 def pytest_configure(config):
-    config.pluginmanager.register(InNode(config) if REPORTS else OnHost())
+    reports = REPORTS or SECOND_REPORTS
+    config.pluginmanager.register(Reporter(config, reports) if reports else OnHost())
