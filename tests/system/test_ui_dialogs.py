@@ -265,7 +265,7 @@ def test_a_certificate_is_revoked_and_the_ca_is_rotated(browser):
         submit(ui, "Rotate", "clusterctl cluster ca rotate")
         press(page, "Finish the rotation")
         submit(ui, "Finish the rotation", "clusterctl cluster ca rotate --finish")
-        assert before.strip() not in cluster.ctl("web", "ca").stdout
+        wait("the node drops the old CA", lambda: before.strip() not in cluster.ctl("web", "ca").stdout)
 
 
 def test_nodes_are_renamed_rebooted_and_shut_down(browser):
