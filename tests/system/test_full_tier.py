@@ -21,7 +21,7 @@ RUN = f"""#!/bin/bash
 echo '2 passed, 0 failed, 0 skipped'
 """
 PIECES = ["lint", "dependencies", "rust/store", "sequences/1-100", "sequences/101-150", "lab_x/one", "lab_x/two",
-          "fuzz"]
+          "lab_month", "fuzz"]
 
 
 @pytest.fixture
@@ -45,7 +45,7 @@ def full(tmp_path):
 
 def test_an_interrupted_run_resumes(full):
     status, _, table = full(one="kill -INT 0")
-    assert (status, list(table.values())) == (1, ["passed"] * 5 + ["not run"] * 3)
+    assert (status, list(table.values())) == (1, ["passed"] * 5 + ["not run"] * 4)
     assert full("--status") == (1, [], table)
     assert full() == (0, PIECES[5:], dict.fromkeys(PIECES, "passed"))
     assert full("--again", "lint")[:2] == (0, ["lint"])
