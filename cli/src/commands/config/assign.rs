@@ -71,9 +71,9 @@ fn steps(key: &str) -> Result<Vec<Step>, AssignError> {
 }
 
 /// The value that was meant: TOML where it is TOML, else text. Where text is, text it stays:
-/// `name=123` is the text 123.
+/// `name=123` is the text 123. No key takes a TOML date or time, so `schedule=21:00` is text too.
 fn parse(text: &str, present: Option<&Value>) -> Value {
-    let parsed = text.parse::<Value>().ok().filter(|_| !text.is_empty());
+    let parsed = text.parse::<Value>().ok().filter(|it| !text.is_empty() && !it.is_datetime());
     let quoted = text.starts_with(['"', '\'']);
     match (parsed, present) {
         (Some(_), Some(Value::String(_))) if !quoted => text.into(),
@@ -351,6 +351,9 @@ mod tests {
         assert_eq!(value("[1, 2]"), toml::Value::Array(vec![1.into(), 2.into()]));
         for text in ["2GiB", "shared/a b", "console=ttyS0 root=/dev/vda", "", "a\"b"] {
             assert_eq!(value(text), toml::Value::String(text.to_owned()), "{text}");
+        }
+        for time in ["21:00", "02:30:00", "2027-01-31", "2027-01-31 02:30"] {
+            assert_eq!(value(time), toml::Value::String(time.to_owned()), "{time}");
         }
         assert_eq!(value("'7'"), toml::Value::String("7".to_owned()));
     }
