@@ -49,7 +49,7 @@ pub(crate) fn read(draft: &mut Draft<'_>, key: &str, source: &str, level: Level)
         return draft.block(key, "", &error.to_string());
     }
     let detail = match is_on {
-        true => "the VM's firewall; the rules of the Proxmox cluster are not in the backup",
+        true => "the VM's firewall; the rules of the Proxmox cluster are not imported",
         false => "the firewall was off for the VM or its NICs, so the rules are kept as disabled",
     };
     draft.mapped(key, "", detail);

@@ -25,6 +25,10 @@ const ARGUMENTS: &str = "-F none -T -o StrictHostKeyChecking=yes -o HostKeyAlias
     -o GlobalKnownHostsFile=/dev/null -o UpdateHostKeys=no -o IdentityAgent=none \
     -o IdentitiesOnly=yes -o NumberOfPasswordPrompts=1 -o ConnectTimeout=30 \
     -o ServerAliveInterval=15 -o ServerAliveCountMax=8 -o LogLevel=ERROR";
+/// How a key in OpenSSH's format begins: `openssh-key-v1` in Base64, and the same followed by the
+/// cipher `none`.
+const OPENSSH_KEY: &str = "b3BlbnNzaC1rZXktdjEA";
+const PLAIN_OPENSSH_KEY: &str = "b3BlbnNzaC1rZXktdjEAAAAABG5vbmU";
 
 pub(super) struct Ssh {
     address: Address,
@@ -41,12 +45,9 @@ impl Ssh {
         header: &HostImportHeader,
         progress: &Progress,
     ) -> Result<Self, Failure> {
-        let host_key = host_key(&address, header.fingerprint.trim(), progress)?;
+        let host_key = host_key(&address, &fingerprint(&header.fingerprint), progress)?;
         let key = header.ssh_key.trim().replace('\r', "");
-        if key.is_empty() && header.password.is_empty() {
-            let refusal = Failure::new(Reason::InvalidArgument, "the host needs a login");
-            return Err(refusal.with_remedy("pass --password-file or --ssh-key-file"));
-        }
+        check_login(&key, &header.password)?;
         let password = secret_file(&format!("{}\n", header.password))?;
         Ok(Self {
             address,
@@ -90,6 +91,33 @@ impl Ssh {
     }
 }
 
+/// ssh reports a key that it cannot use as a refusal by the host.
+fn check_login(key: &str, password: &str) -> Result<(), Failure> {
+    let is_encrypted = key.contains("ENCRYPTED")
+        || (key.contains(OPENSSH_KEY) && !key.contains(PLAIN_OPENSSH_KEY));
+    let (cause, remedy) = if key.is_empty() && password.is_empty() {
+        ("the host needs a login", "pass --password-file or --ssh-key-file")
+    } else if key.starts_with("PuTTY-User-Key-File") {
+        ("the SSH key is in PuTTY's format", "export it as an OpenSSH key with PuTTYgen")
+    } else if !key.is_empty() && !key.contains("PRIVATE KEY-----") {
+        ("the SSH key is not a private key", "give the file whose name does not end in .pub")
+    } else if is_encrypted && password.is_empty() {
+        ("the SSH key has a passphrase", "give it as the password, with --password-file")
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(Reason::InvalidArgument, cause).with_remedy(remedy))
+}
+
+/// Also takes the whole line of `ssh-keygen -l`, or the fingerprint without `SHA256:`.
+fn fingerprint(given: &str) -> String {
+    match given.split_whitespace().find(|word| word.starts_with("SHA256:")) {
+        Some(word) => word.to_owned(),
+        None if given.trim().is_empty() => String::new(),
+        None => format!("SHA256:{}", given.trim()),
+    }
+}
+
 fn path(file: &File) -> String {
     format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd())
 }
@@ -130,4 +158,17 @@ fn scanned(line: &str) -> Option<(String, String)> {
     let (kind, key) = (words.nth(1)?, words.next()?);
     let sum = digest(&SHA256, &STANDARD.decode(key).ok()?);
     Some((format!("{kind} {key}"), format!("SHA256:{}", STANDARD_NO_PAD.encode(sum))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fingerprint_is_read_as_it_is_copied() {
+        for given in [" SHA256:a+b\n", "a+b", "256 SHA256:a+b root@pve1 (ED25519)"] {
+            assert_eq!(fingerprint(given), "SHA256:a+b", "{given}");
+        }
+        assert_eq!(fingerprint(" "), "");
+    }
 }
