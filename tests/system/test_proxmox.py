@@ -87,6 +87,15 @@ def test_roles_and_grants_apply(pve, cluster):
         tenant.vm(900).config.get()
 
 
+def test_an_ha_resource_that_cannot_start_is_not_added(pve):
+    vm, resources = create(pve, 990), pve.api.cluster.ha.resources
+    vm.config.put(memory=4 << 20)
+    assert "no node can take" in refused(409, resources.post, sid="vm:990")
+    refused(404, resources("vm:990").get)
+    resources.post(sid="vm:990", state="stopped")
+    pve.finish(vm.delete())
+
+
 def test_errors_say_why(pve):
     assert "VM 999 does not exist" in refused(404, pve.vm(999).config.get)
     assert "already exists" in refused(409, pve.api.nodes("n1").qemu.post, vmid=900, memory=64)

@@ -37,16 +37,19 @@ pub(super) async fn route(
         ("POST", false) | ("PUT", true) => set(call, &vm, params).await?,
         (_, false) => return Err(Error::missing(format!("resource '{sid}'"))),
         ("GET", true) => return Ok(entry(&vm)?.into()),
-        (_, true) => {
-            let disable = |spec: &mut VmSpec| -> Result<()> {
-                spec.ha.enabled = false;
-                spec.proxmox.remove(COMMENT);
-                Ok(())
-            };
-            edit::change(call, &vm, None, disable).await?;
-        }
+        (_, true) => remove(call, &vm).await?,
     }
     Ok(Value::Null.into())
+}
+
+async fn remove(call: &Call, vm: &Vm) -> Result<()> {
+    let disable = |spec: &mut VmSpec| -> Result<()> {
+        spec.ha.enabled = false;
+        spec.proxmox.remove(COMMENT);
+        Ok(())
+    };
+    edit::change(call, vm, None, disable).await?;
+    Ok(())
 }
 
 fn entry(vm: &Vm) -> Result<Value> {
@@ -87,6 +90,15 @@ async fn set(call: &Call, vm: &Vm, mut params: Params) -> Result<()> {
     edit::change(call, vm, None, enable).await?;
 
     let Some(state) = state else { return Ok(()) };
+    let outcome = request_state(call, vm, &state).await;
+    if outcome.is_err() && !vm.ha {
+        // A client repeats a failed POST, which an existing resource would refuse.
+        remove(call, vm).await?;
+    }
+    outcome
+}
+
+async fn request_state(call: &Call, vm: &Vm, state: &str) -> Result<()> {
     let (mut ha, mut power) = (api!(HaClient, call.client), api!(VmsClient, call.client));
     if state == "ignored" {
         if vm.requested != "ignored" {
@@ -97,7 +109,7 @@ async fn set(call: &Call, vm: &Vm, mut params: Params) -> Result<()> {
     if vm.requested == "ignored" {
         ha.manage(ManageRequest { vm: vm.name.clone() }).await?;
     }
-    let should_run = matches!(state.as_str(), "started" | "enabled");
+    let should_run = matches!(state, "started" | "enabled");
     if should_run && vms::is_stopped(vm) {
         power.start(vms::request(vm)).await?;
     } else if !should_run && vms::has_process(vm) {
