@@ -84,6 +84,12 @@ def test_the_sdk_creates_migrates_and_deletes_a_vm(cluster, holdfast):
         assert (refused.value.status, refused.value.reason) == (404, "vm-not-found")
 
 
+def test_a_client_needs_https_and_a_token(holdfast):
+    for url, token, cause in [("http://n1:8006", "t", "https"), ("n1", "t", "https"), ("https://n1", "\n", "empty")]:
+        with pytest.raises(ValueError, match=cause):
+            holdfast.connect(url, token)
+
+
 def scripted(holdfast, *answers):
     """A client that gets these answers in turn. An answer is a response, an exception, or the state of a task."""
     answers = iter(answers)

@@ -20,6 +20,11 @@ def connect(
     the system's CAs apply. `timeout` is how many seconds a node may be silent. There is no limit by default, because
     an import answers only when it is complete.
     """
+    # Over HTTP, the first request would send the token in clear text.
+    if not url.lower().startswith("https://"):
+        raise ValueError("the URL must begin with https://, as in https://n1:8006")
+    if not token.strip():
+        raise ValueError("the token is empty: pass the secret that `clusterctl user token create` prints")
     return AuthenticatedClient(
         base_url=url.rstrip("/").removesuffix(PREFIX) + PREFIX,
         token=token.strip(),
