@@ -71,7 +71,24 @@ pub(super) fn variables_in(file: &Path) -> Result<Vec<(String, String)>, Failure
             })
         },
     );
-    parsed.collect()
+    let variables = parsed.collect::<Result<Vec<_>, Failure>>()?;
+    output::warn(&quote_warnings(&variables));
+    Ok(variables)
+}
+
+/// Docker Compose and shells remove the quotes, so a file that was written for them has some.
+fn quote_warnings(variables: &[(String, String)]) -> Vec<String> {
+    let is_quoted = |value: &str| {
+        let encloses =
+            |quote: char| value.strip_prefix(quote).is_some_and(|rest| rest.ends_with(quote));
+        encloses('"') || encloses('\'')
+    };
+    let quoted = variables.iter().filter(|(_, value)| is_quoted(value.trim_end()));
+    quoted
+        .map(|(name, _)| {
+            format!("the value of {name} keeps its quotes: if they are not part of it, remove them")
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -96,6 +113,15 @@ mod tests {
         for wrong in ["www", "www:srv", "/srv/www:/srv", "www:/srv:readonly"] {
             assert!(share(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_quoted_value_gets_a_warning_that_hides_it() {
+        let lines = ["A=\"hunter2\"", "B='b' ", "C=\"", "D=\"d\" e", "E=", "F=f"];
+        let warnings = quote_warnings(&lines.map(|line| variable(line).unwrap()));
+        assert_eq!(warnings.len(), 2, "{warnings:?}");
+        assert!(warnings[0].contains("of A ") && !warnings[0].contains("hunter2"));
+        assert!(warnings[1].contains("of B "));
     }
 
     #[test]
