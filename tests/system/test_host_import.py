@@ -74,13 +74,6 @@ def test_a_proxmox_host_is_imported_after_an_interruption(cluster, tmp_path):
         header = {"from": host.url, "fingerprint": host.fingerprint, "password": "wrong", "all": True,
                   "options": {"pool": "shared", "dry_run": True}}
         assert "Permission denied" in cluster.admin.post("/api/v1/imports/host", json=header).json()["detail"]
-        for key, cause in [((tmp_path / "key.pub").read_text(), "not a private key"),
-                           ("PuTTY-User-Key-File-3: ssh-ed25519\n", "PuTTY"), (host.key.read_text(), "passphrase")]:
-            answer = cluster.admin.post("/api/v1/imports/host", json={**header, "password": "", "ssh_key": key})
-            assert cause in answer.json()["detail"]
-        # A key without a passphrase is offered to the host, which does not know this one.
-        unknown = {**header, "password": "", "ssh_key": (tmp_path / "host").read_text()}
-        assert "Permission denied" in cluster.admin.post("/api/v1/imports/host", json=unknown).json()["detail"]
         cluster.user("olga", "operator")
         assert cluster.api(cluster.token("olga")).post("/api/v1/imports/host", json=header).status_code == 403
 

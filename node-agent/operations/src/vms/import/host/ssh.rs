@@ -165,6 +165,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_key_that_ssh_cannot_use_is_refused_with_the_cause() {
+        let key = |kind: &str, body: &str| format!("-----BEGIN {kind} PRIVATE KEY-----\n{body}");
+        let plain = key("OPENSSH", "b3BlbnNzaC1rZXktdjEAAAAABG5vbmUAAAAEbm9u");
+        let locked = key("OPENSSH", "b3BlbnNzaC1rZXktdjEAAAAACmFlczI1Ni1jdHIA");
+        let (pem, locked_pem) = (key("RSA", "MIIE"), key("RSA", "Proc-Type: 4,ENCRYPTED"));
+        assert!(check_login(&plain, "").is_ok() && check_login(&pem, "").is_ok());
+        assert!(check_login(&locked, "word").is_ok() && check_login("", "word").is_ok());
+        for (key, cause) in [
+            ("", "needs a login"),
+            ("ssh-ed25519 AAAA ann", "not a private key"),
+            ("PuTTY-User-Key-File-3: ssh-ed25519", "PuTTY"),
+            (locked.as_str(), "passphrase"),
+            (locked_pem.as_str(), "passphrase"),
+        ] {
+            assert!(check_login(key, "").unwrap_err().to_string().contains(cause), "{key}");
+        }
+    }
+
+    #[test]
     fn a_fingerprint_is_read_as_it_is_copied() {
         for given in [" SHA256:a+b\n", "a+b", "256 SHA256:a+b root@pve1 (ED25519)"] {
             assert_eq!(fingerprint(given), "SHA256:a+b", "{given}");
