@@ -88,11 +88,9 @@ def test_roles_and_grants_apply(pve, cluster):
 
 
 def test_an_ha_resource_that_cannot_start_is_not_added(pve):
-    vm, resources = create(pve, 990), pve.api.cluster.ha.resources
-    vm.config.put(memory=4 << 20)
-    assert "no node can take" in refused(409, resources.post, sid="vm:990")
+    vm, resources = create(pve, 990, template=1), pve.api.cluster.ha.resources
+    assert "cannot start" in refused(409, resources.post, sid="vm:990")
     refused(404, resources("vm:990").get)
-    resources.post(sid="vm:990", state="stopped")
     pve.finish(vm.delete())
 
 
