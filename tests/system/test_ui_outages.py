@@ -135,15 +135,38 @@ def test_a_node_is_down(ui, cluster):
     cluster.node("n3").kill()
     entry = finding(page, "Node n3 is down")
     expect(entry).to_contain_text("If one more voter fails, the quorum is lost")
-    expect(entry).to_contain_text("1 VM without HA stays on it: there")
+    # A stopped VM needs no release.
+    expect(entry).not_to_contain_text("there")
+    expect(button(entry, "Confirm it is off")).to_have_count(0)
     expect(findings(page).get_by_role("listitem").filter(has_text=re.compile("^[^:]*n3"))).to_have_count(1)
     look(ui, "down-findings")
     visit_all(ui, "down", {
         **{path: texts[0] for path, texts in SCREENS.items()}, **dict.fromkeys(OF_N3, "n3 does not answer"),
-        "/": "2 of 3 nodes online", "/nodes": "Fenced", "/ha": "Node n3 is down",
-        "/storage/shared": "The node is fenced"})
+        "/": "2 of 3 nodes online", "/nodes": "Fenced", "/storage/shared": "The node is fenced",
+        **dict.fromkeys(["/ha", "/nodes/n3", "/vms/there"], "Node n3 is down")})
+    page.goto("/vms/there/ha")
+    expect(page.get_by_text("Current node", exact=True)).to_have_class(re.compile("tone-warn"))
+
+    # These agents run no VMs, so the browser is told that the VMs are started. That is the record of a VM without HA
+    # that ran when its node died.
+    def started(route):
+        answer = cluster.admin.get(route.request.url[route.request.url.index("/api/"):]).json()
+        for vm in answer.get("vms", [answer]):
+            vm["phase"] = "started"
+        route.fulfill(json=answer)
+    page.route(re.compile(r"/api/v1/vms(\?fields=.*|/there)$"), started)
+    page.goto("/vms")
+    expect(row(page, "there")).to_contain_text("Unknown")
+    expect(row(page, "here")).to_contain_text("Started")
+    expect(page.get_by_text("2 VMs, 1 running")).to_be_visible()
+    for path in ["/vms/there", "/nodes/n3/vms"]:
+        page.goto(path)
+        expect(page.get_by_role("main").get_by_text("Unknown", exact=True), path).to_be_visible()
+        expect(button(page, "Confirm it is off"), path).to_be_visible()
+        look(ui, "down-started" + path.replace("/", "-"))
 
     page.goto("/")
+    expect(entry).to_contain_text("1 VM without HA stays on it: there")
     button(entry, "Confirm it is off").click()
     fill(page.get_by_role("dialog"), {"Type n3 to confirm": "n3"})
     submit(ui, "Release its VMs", "clusterctl node fence n3 --yes-it-is-off", stays=True)
@@ -195,6 +218,9 @@ def test_there_is_no_quorum(ui, cluster):
     wait("reads fail", lambda: cluster.admin.get("/api/v1/ha/events").status_code == 503)
     screens = {path: texts[1] for path, texts in SCREENS.items()}
     visit_all(ui, "no-quorum", {**screens, **dict.fromkeys(OF_N3, NO_QUORUM), "/nodes/n3/checks": "no majority"})
+    page.goto("/nodes")
+    expect(row(page, "n2")).to_contain_text("Unknown")
+    expect(row(page, "n1")).not_to_contain_text("Leader")
     page.goto("/")
     expect(page.get_by_text("The cluster has no quorum")).to_be_visible()
     expect(finding(page, "Pool small is running out of space")).to_be_visible()

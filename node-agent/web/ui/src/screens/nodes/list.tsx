@@ -5,17 +5,14 @@ import { url } from "../../api/client";
 import type { ClusterStatus, Node } from "../../api/schema";
 import { Card, PageHeader, Stat } from "../../components/layout";
 import { Loaded } from "../../components/states";
-import { Badge, Meter, Status } from "../../components/status";
+import { Badge, Meter } from "../../components/status";
 import { Table, type Column } from "../../components/table";
 import { bytes, duration } from "../../format";
 import { USAGE_MS, useNodes } from "../../live/lists";
 import { useResource } from "../../live/resource";
 import { joinNode, nodeActions } from "./actions";
 import { shutDownCluster } from "./shutdown";
-
-export function NodeState({ node }: { node: Node }) {
-  return <Status state={node.draining && node.state === "online" ? "draining" : node.state} />;
-}
+import { LeaderBadge, NodeState } from "./state";
 
 const COLUMNS: Column<Node>[] = [
   {
@@ -26,7 +23,7 @@ const COLUMNS: Column<Node>[] = [
         <a class="name" href={url`/nodes/${node.name}`}>
           {node.name}
         </a>
-        {node.leader && node.state !== "unknown" && <Badge>Leader</Badge>}
+        <LeaderBadge node={node} />
         {node.troubles.length > 0 && (
           <Badge tone="warn" title={node.troubles.join("; ")}>
             Problem

@@ -9,7 +9,7 @@ import { Table, type Column } from "../../components/table";
 import { UsageGraphs } from "../../components/usage";
 import { bytes, capitalize, duration, percent, plural } from "../../format";
 import { useDocument } from "../../live/documents";
-import { USAGE_MS, useHa, useVms, type VmSummary } from "../../live/lists";
+import { isDown, USAGE_MS, useHa, useMarkedVms, useVms, type VmSummary } from "../../live/lists";
 import { useResource } from "../../live/resource";
 import { can } from "../../session";
 import { FirewallTab } from "../firewall/rules";
@@ -19,8 +19,8 @@ import { nodeActions, testFencing } from "./actions";
 import { Checks } from "./checks";
 import { Disks } from "./disks";
 import { Links } from "./links";
-import { NodeState } from "./list";
 import { NodeNetwork } from "./network";
+import { LeaderBadge, NodeState, OutageNotice } from "./state";
 
 const VM_COLUMNS: Column<VmSummary>[] = [
   {
@@ -51,10 +51,11 @@ const VM_COLUMNS: Column<VmSummary>[] = [
 
 function NodeVms({ name }: { name: string }) {
   const resource = useVms(USAGE_MS);
+  const vms = useMarkedVms(resource.data?.vms) ?? [];
   return (
     <Card flush>
       <Loaded from={resource}>
-        {({ vms }) => (
+        {() => (
           <Table
             label={`VMs on ${name}`}
             rows={vms.filter((vm) => vm.node === name)}
@@ -68,6 +69,11 @@ function NodeVms({ name }: { name: string }) {
       </Loaded>
     </Card>
   );
+}
+
+function Outage({ node }: { node: Node }) {
+  const vms = useVms().data?.vms ?? [];
+  return <OutageNotice node={node} vms={vms.filter((vm) => vm.node === node.name)} />;
 }
 
 interface FencingLevel {
@@ -165,7 +171,7 @@ export function NodePage({ name, tab = "" }: { name: string; tab?: string }) {
           node && (
             <>
               <NodeState node={node} />
-              {node.leader && node.state !== "unknown" && <Badge>Leader</Badge>}
+              <LeaderBadge node={node} />
             </>
           )
         }
@@ -175,6 +181,7 @@ export function NodePage({ name, tab = "" }: { name: string; tab?: string }) {
       <Loaded from={resource}>
         {(node) => (
           <>
+            {isDown(node) && <Outage node={node} />}
             {node.troubles.map((trouble) => (
               <Notice key={trouble} tone="warn">
                 {capitalize(trouble)}

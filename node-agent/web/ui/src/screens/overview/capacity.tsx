@@ -2,14 +2,15 @@ import { Cpu, HardDrive, MemoryStick, Monitor } from "lucide-preact";
 import { url } from "../../api/client";
 import type { Node, Pool, Quota } from "../../api/schema";
 import { Stat } from "../../components/layout";
-import { Badge, Meter, Status } from "../../components/status";
+import { Meter } from "../../components/status";
 import { Table, type Column } from "../../components/table";
 import { bytes, percent, plural, sum } from "../../format";
-import type { VmSummary } from "../../live/lists";
+import { useMarkedVms, type VmSummary } from "../../live/lists";
+import { LeaderBadge, NodeState } from "../nodes/state";
 
 export function VmCount({ vms }: { vms?: VmSummary[] }) {
-  const machines = vms?.filter((vm) => !vm.template) ?? [];
-  const running = machines.filter((vm) => vm.phase === "started" || vm.phase === "migrating");
+  const machines = useMarkedVms(vms)?.filter((vm) => !vm.template) ?? [];
+  const running = machines.filter((vm) => !vm.unconfirmed && (vm.phase === "started" || vm.phase === "migrating"));
   const stopped = machines.filter((vm) => vm.phase === "stopped");
   return (
     <Stat
@@ -116,14 +117,11 @@ const COLUMNS: Column<Node>[] = [
         <a class="name" href={url`/nodes/${node.name}`}>
           {node.name}
         </a>
-        {node.leader && node.state !== "unknown" && <Badge>Leader</Badge>}
+        <LeaderBadge node={node} />
       </span>
     ),
   },
-  {
-    title: "State",
-    cell: (node) => <Status state={node.draining && node.state === "online" ? "draining" : node.state} />,
-  },
+  { title: "State", cell: (node) => <NodeState node={node} /> },
   {
     title: "CPU",
     width: "24%",

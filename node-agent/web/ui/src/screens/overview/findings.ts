@@ -2,13 +2,13 @@ import { url } from "../../api/client";
 import type { BackupJob, HaFinding, HaStatus, Node, Pool, ReplicatedDisk, Task } from "../../api/schema";
 import { taskTitle } from "../../components/task";
 import { plural, someOf } from "../../format";
-import type { VmSummary } from "../../live/lists";
+import { isDown, type VmSummary } from "../../live/lists";
 import { readOnly, session } from "../../session";
 import { runJob } from "../backups/jobs";
 import { resumeNode } from "../nodes/actions";
 import { ofCauses } from "./causes";
 import type { Finding } from "./finding";
-import { hasCopyOn, isDown, NO_QUORUM, ofDownNode, staleCopyRemedies, waitsForNode } from "./outages";
+import { hasCopyOn, NO_QUORUM, ofDownNode, staleCopyRemedies, waitsForNode } from "./outages";
 
 /** How long a failed task stays on the list. */
 const FAILED_TASK_MS = 3600_000;

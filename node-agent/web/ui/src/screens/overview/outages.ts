@@ -5,16 +5,9 @@ import type { HaFinding, Node, ReplicatedDisk } from "../../api/schema";
 import { plural, someOf } from "../../format";
 import type { VmSummary } from "../../live/lists";
 import { confirmOff } from "../nodes/actions";
+import { needsRelease, outageOf } from "../nodes/state";
 import { staleCopyActions } from "../storage/copies";
 import type { Finding } from "./finding";
-
-const STATES: Record<string, [string, string] | undefined> = {
-  unknown: ["does not answer", "Check its power and its network. Its HA VMs start elsewhere once it is fenced."],
-  fencing: ["is being fenced", "Its HA VMs start elsewhere once it is known to be off."],
-  fenced: ["is down", "It is fenced. Switch it on or restart its agent, and it rejoins the cluster."],
-};
-
-export const isDown = (node: Node) => node.state in STATES;
 
 export const hasCopyOn = (disk: ReplicatedDisk, node: string) => disk.copies.some((copy) => copy.node === node);
 
@@ -29,17 +22,17 @@ export const staleCopyRemedies = (disk: ReplicatedDisk) =>
 
 /** `reported` has the findings that this node's loss explains. */
 export function ofDownNode(node: Node, reported: HaFinding[], vms: VmSummary[], disks: ReplicatedDisk[]): Finding {
-  const [words = "", advice = ""] = STATES[node.state] ?? [];
+  const { title, advice } = outageOf(node);
   const has = (kind: string) => reported.some((it) => it.kind === kind);
   const own = vms.filter((vm) => vm.node === node.name);
   const names = (wanted: (vm: VmSummary) => boolean) => own.filter(wanted).map((vm) => vm.name);
   const inState = (state: string) => disks.filter((disk) => disk.state === state && hasCopyOn(disk, node.name));
   const images = (state: string) => inState(state).map((disk) => disk.image);
   const unplaceable = own.filter((vm) => vm.phase === "unplaceable");
-  const withoutHa = names((vm) => !vm.ha && !vm.template && !waitsForNode(vm));
+  const withoutHa = names(needsRelease);
   return {
     tone: "danger",
-    title: `Node ${node.name} ${words}`,
+    title,
     details: [
       reported.find((it) => it.kind === "node-unconfirmed")?.text ?? advice,
       ...(has("quorum-at-risk") ? ["If one more voter fails, the quorum is lost and all HA VMs stop or pause."] : []),

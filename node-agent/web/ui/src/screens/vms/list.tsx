@@ -10,7 +10,7 @@ import { Empty, Loaded } from "../../components/states";
 import { Meter } from "../../components/status";
 import { sorted, Table, type Column } from "../../components/table";
 import { bytes, capitalize, duration, grouped, plural } from "../../format";
-import { USAGE_MS, useVms, type VmSummary } from "../../live/lists";
+import { USAGE_MS, useMarkedVms, useVms, type VmSummary } from "../../live/lists";
 import { navigate, query, setQuery, typeQuery } from "../../router";
 import { can } from "../../session";
 import { bulkActions } from "./bulk";
@@ -229,13 +229,13 @@ function Filtered({ all }: { all: readonly VmSummary[] }) {
 
 export function VmList() {
   const resource = useVms(USAGE_MS);
-  const vms = resource.data?.vms ?? [];
+  const vms = useMarkedVms(resource.data?.vms) ?? [];
   const create = can("Vms.Create", "any") && (
     <Button variant="primary" icon={Plus} href={CREATE_PAGE}>
       Create VM
     </Button>
   );
-  const running = vms.filter((vm) => vm.phase === "started").length;
+  const running = vms.filter((vm) => vm.phase === "started" && !vm.unconfirmed).length;
   return (
     <>
       <PageHeader
@@ -245,7 +245,7 @@ export function VmList() {
         {vms.length > 0 && create}
       </PageHeader>
       <Loaded from={resource}>
-        {({ vms }) =>
+        {() =>
           vms.length > 0 ? (
             <Filtered all={vms} />
           ) : (

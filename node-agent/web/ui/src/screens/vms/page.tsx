@@ -2,18 +2,19 @@ import { Compass, ListChecks } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { ActionBar } from "../../actions/controls";
 import { url } from "../../api/client";
-import type { Task, Vm } from "../../api/schema";
+import type { Node, Task, Vm } from "../../api/schema";
 import { Card, PageHeader, Tabs } from "../../components/layout";
 import { Empty, Loaded, Notice } from "../../components/states";
 import { Badge, Progress, toneOf } from "../../components/status";
 import { TaskTable, taskTitle } from "../../components/task";
 import { capitalize } from "../../format";
-import { useTasks } from "../../live/lists";
+import { isActive, isDown, USAGE_MS, useTasks } from "../../live/lists";
 import { useResource } from "../../live/resource";
 import { can, type Need } from "../../session";
 import { VmBackups } from "../backups/list";
 import { FirewallTab } from "../firewall/rules";
 import { Changes } from "../history/changes";
+import { OutageNotice } from "../nodes/state";
 import { ConsoleTab } from "./console";
 import { LogsTab } from "./container/logs";
 import { ShellTab } from "./container/shell";
@@ -87,7 +88,7 @@ function hasTab(vm: Vm, id: string) {
   return !need || (vm.container && !vm.template && can(need, vm));
 }
 
-function Body({ vm, name, tab }: { vm: Vm; name: string; tab: string }) {
+function Body({ vm, node, name, tab }: { vm: Vm; node: Node | undefined; name: string; tab: string }) {
   const running = tasksOf(vm, useTasks().data?.tasks).filter((task) => task.state === "running");
   const all = TABS.filter(({ id }) => hasTab(vm, id));
   const Content = all.find(({ id }) => id === tab)?.Content;
@@ -98,6 +99,7 @@ function Body({ vm, name, tab }: { vm: Vm; name: string; tab: string }) {
   return (
     <>
       <Tabs current={tab} tabs={tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) }))} />
+      <OutageNotice node={node} vms={[vm]} />
       {vm.isolated && (
         <Notice tone="warn">
           Paused because its node lost contact with the cluster. It resumes by itself, unless it has failed over.
@@ -122,6 +124,9 @@ function Body({ vm, name, tab }: { vm: Vm; name: string; tab: string }) {
 export function VmPage({ name, tab }: { name: string; tab: string }) {
   const resource = useVm(name);
   const vm = resource.data;
+  // The node of a VM that reports its usage is up.
+  const nodePath = vm?.node && !vm.usage && can("Nodes.List") && url`/nodes/${vm.node}`;
+  const node = useResource<Node>(nodePath, { everyMs: USAGE_MS }).data;
   return (
     <>
       <PageHeader
@@ -130,7 +135,7 @@ export function VmPage({ name, tab }: { name: string; tab: string }) {
         badges={
           vm && (
             <>
-              <VmStatus vm={vm} />
+              <VmStatus vm={{ ...vm, unconfirmed: node && isDown(node) && isActive(vm) }} />
               {vm.container && <Badge>Container</Badge>}
               {vm.ha && <Badge>HA</Badge>}
               {vm.protected && <Badge title="It cannot be deleted">Protected</Badge>}
@@ -142,7 +147,7 @@ export function VmPage({ name, tab }: { name: string; tab: string }) {
       >
         {vm && <ActionBar actions={vmActions(vm)} primary={vm.phase !== "started" || vm.paused} />}
       </PageHeader>
-      <Loaded from={resource}>{(vm) => <Body vm={vm} name={name} tab={tab} />}</Loaded>
+      <Loaded from={resource}>{(vm) => <Body vm={vm} node={node} name={name} tab={tab} />}</Loaded>
     </>
   );
 }

@@ -17,11 +17,14 @@ export const CREATE_PAGE = "/vms/_new";
 
 export const useVm = (name: string) => useResource<Vm>(url`/vms/${name}`, { everyMs: USAGE_MS });
 
-export const stateOf = (vm: VmSummary) =>
-  vm.template ? "template" : vm.isolated ? "isolated" : vm.paused && vm.phase === "started" ? "paused" : vm.phase;
+export function stateOf(vm: VmSummary) {
+  if (vm.template) return "template";
+  if (vm.unconfirmed) return "unknown";
+  return vm.isolated ? "isolated" : vm.paused && vm.phase === "started" ? "paused" : vm.phase;
+}
 
 export function VmStatus({ vm }: { vm: VmSummary }) {
-  return <Status state={stateOf(vm)} tone={vm.phase === "relocating" ? "info" : undefined} />;
+  return <Status state={stateOf(vm)} tone={stateOf(vm) === "relocating" ? "info" : undefined} />;
 }
 
 export function NodeLink({ node }: { node: string }) {

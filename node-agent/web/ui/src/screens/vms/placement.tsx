@@ -35,7 +35,7 @@ function verdict(place: Place, best: boolean) {
   const other = place.denied ? <Badge tone="warn">Excluded</Badge> : <Badge>{best ? "Next choice" : "Possible"}</Badge>;
   return (
     <div class="row wrap">
-      {place.here ? <Badge tone="ok">Current node</Badge> : other}
+      {place.here ? <Badge tone={place.denied ? "warn" : "ok"}>Current node</Badge> : other}
       <span class="muted">
         <Prose text={capitalize(notes.join("; "))} />
       </span>
