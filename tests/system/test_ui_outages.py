@@ -118,15 +118,25 @@ def finding(page, title):
 
 def test_a_full_pool(ui):
     page = ui.log_in()
-    entry = finding(page, "Pool small is running out of space")
+    entry = finding(page, "Pool small is full")
+    expect(entry.locator("svg.tone-danger")).to_be_visible()
+    expect(entry).to_contain_text("may grow to 101 % of its capacity")
     expect(entry).to_contain_text("pool small on node n1 is 100 % full")
     look(ui, "full-findings")
     entry.get_by_role("link", name="Free space").click()
     expect(row(page, "n1")).to_contain_text("Full")
     expect(row(page, "filler.raw")).to_be_visible()
+    expect(page.get_by_role("alert")).to_contain_text(re.compile("100 % full.*overcommitted"))
     page.goto("/storage")
     expect(row(page, "small")).to_contain_text("Full")
     visit_all(ui, "full", {path: texts[0] for path, texts in SCREENS.items()})
+
+    # The list of pools as it is on a node where the pool has room.
+    pools = [{**pool, "free_bytes": pool["capacity_bytes"], "space_warnings": []}
+             for pool in ui.cluster.admin.get("/api/v1/pools").json()["pools"]]
+    page.route("**/api/v1/pools", lambda route: route.fulfill(json={"pools": pools}))
+    page.goto("/storage")
+    expect(row(page, "small")).to_contain_text("Full on a node")
 
 
 def test_a_node_is_down(ui, cluster):
@@ -204,6 +214,7 @@ def test_a_disk_is_unavailable(ui):
     expect(dialog.get_by_role("alert").filter(has_text="shared/old.raw")).to_have_count(2)
 
     visit_all(ui, "unavailable", {"/storage": "2 disks unavailable", "/storage/shared": "n2: inconsistent"})
+    expect(page.get_by_text("2 disks unavailable")).to_be_visible()
     button(page, "Actions for shared/old.raw").click()
     page.get_by_role("menuitem", name="Move a copy").click()
     submit(ui, "Move a copy", "clusterctl storage copy move shared/old.raw n1", stays=True)
@@ -223,7 +234,7 @@ def test_there_is_no_quorum(ui, cluster):
     expect(row(page, "n1")).not_to_contain_text("Leader")
     page.goto("/")
     expect(page.get_by_text("The cluster has no quorum")).to_be_visible()
-    expect(finding(page, "Pool small is running out of space")).to_be_visible()
+    expect(finding(page, "Pool small is full")).to_be_visible()
     expect(findings(page)).not_to_contain_text("Node n")
     look(ui, "no-quorum-findings")
 

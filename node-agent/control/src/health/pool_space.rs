@@ -97,12 +97,15 @@ impl<'a> PoolSpace<'a> {
 
     /// Overcommit within the pool's limit is intended.
     pub fn overcommit_warning(self, promise: Promise) -> Option<String> {
-        promise.exceeds(self.spec.overcommit_limit.unwrap_or(100)).then(|| {
+        let limit = self.spec.overcommit_limit.unwrap_or(100);
+        promise.exceeds(limit).then(|| {
+            // Rounded down, a small excess would read as the limit itself.
+            let promised = percent(promise.promised_bytes, promise.capacity_bytes);
             format!(
                 "{} is overcommitted: its disks may grow to {} % of its capacity; add space, \
                  delete disks, or allow this with the pool's `overcommit_limit`",
                 self.place(),
-                percent(promise.promised_bytes, promise.capacity_bytes)
+                promised.max(limit.saturating_add(1))
             )
         })
     }

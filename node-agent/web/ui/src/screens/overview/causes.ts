@@ -6,6 +6,7 @@ import type { HaFinding } from "../../api/schema";
 import { someOf } from "../../format";
 import { arm } from "../ha/arming";
 import { editNode, resumeNode, testFencing } from "../nodes/actions";
+import { saysFull } from "../storage/space";
 import type { Finding } from "./finding";
 
 type Cause = Omit<Finding, "details" | "tone"> & Partial<Pick<Finding, "tone">>;
@@ -17,7 +18,7 @@ const forEach = (nodes: string[], make: (node: { name: string }) => Action, labe
     return { ...action, label: `${label ?? action.label}${nodes.length > 1 ? ` (${name})` : ""}` };
   });
 
-function causeOf(kind: string, subject: string, nodes: string[]): Cause | undefined {
+function causeOf(kind: string, subject: string, nodes: string[], texts: string[]): Cause | undefined {
   const on = someOf(nodes);
   const node = (tab = "") => url`/nodes/${nodes[0] ?? ""}` + tab;
   const pool = { href: url`/storage/${subject}`, link: "Show the pool" };
@@ -54,7 +55,9 @@ function causeOf(kind: string, subject: string, nodes: string[]): Cause | undefi
     case "pool-unavailable":
       return { tone: "danger", title: `Pool ${subject} is unavailable on ${on}`, ...pool };
     case "pool-full":
-      return { title: `Pool ${subject} is running out of space`, ...pool, link: "Free space" };
+      return texts.some(saysFull)
+        ? { tone: "danger", title: `Pool ${subject} is full`, ...pool, link: "Free space" }
+        : { title: `Pool ${subject} is running out of space`, ...pool, link: "Free space" };
     case "pool-overcommitted":
       return { title: `Pool ${subject} is overcommitted`, ...pool };
     case "disk-errors":
@@ -102,9 +105,10 @@ export function ofCauses(reported: HaFinding[]): Finding[] {
   const unknown: HaFinding[] = [];
   const found = [...groups.values()].flatMap((group): Finding[] => {
     const nodes = [...new Set(group.map(({ node }) => node).filter(Boolean))];
-    const cause = group[0] && causeOf(group[0].kind, group[0].subject, nodes);
+    const details = linesOf(group);
+    const cause = group[0] && causeOf(group[0].kind, group[0].subject, nodes, details);
     if (!cause) unknown.push(...group);
-    return cause ? [{ tone: "warn", ...cause, details: linesOf(group) }] : [];
+    return cause ? [{ tone: "warn", ...cause, details }] : [];
   });
   if (unknown.length === 0) return found;
   return [...found, { tone: "warn", title: "Protection is degraded", details: linesOf(unknown), href: "/ha" }];

@@ -13,7 +13,7 @@ import { Empty, Loaded, Notice } from "../../components/states";
 import { Badge, Meter, Status } from "../../components/status";
 import { Table, type Column } from "../../components/table";
 import { bytes, capitalize, percent, plural } from "../../format";
-import { usePools } from "../../live/lists";
+import { useHa, usePools } from "../../live/lists";
 import { useResource } from "../../live/resource";
 import { navigate } from "../../router";
 import { session } from "../../session";
@@ -22,6 +22,7 @@ import { Copies } from "./copies";
 import { createPool, KINDS } from "./create";
 import { Images } from "./images";
 import { importActions } from "./import";
+import { FULL_PERCENT, saysFull } from "./space";
 
 const editPools = () => editDocument("storage.toml", { needs: "admin" });
 
@@ -54,15 +55,20 @@ const convertPool = ({ name, kind, settings, disks }: PoolStatus) =>
     run: () => api.post(url`/pools/${name}/convert`, {}),
   });
 
-const SpaceWarnings = ({ of }: { of: (Pool | PoolNode)[] }) => (
-  <>
-    {[...new Set(of.flatMap((it) => it.space_warnings))].map((warning) => (
-      <Notice key={warning} tone="warn">
-        <Prose text={capitalize(warning)} />
-      </Notice>
-    ))}
-  </>
-);
+/** One notice for a pool, however many nodes warn. */
+function SpaceWarnings({ of }: { of: (Pool | PoolNode)[] }) {
+  const warnings = [...new Set(of.flatMap((it) => it.space_warnings))];
+  if (warnings.length === 0) return null;
+  return (
+    <Notice tone={warnings.some(saysFull) ? "danger" : "warn"}>
+      {warnings.map((warning) => (
+        <p key={warning}>
+          <Prose text={capitalize(warning)} />
+        </p>
+      ))}
+    </Notice>
+  );
+}
 
 function Space({ label, of }: { label: string; of: Pool | PoolNode }) {
   const { capacity_bytes: capacity, free_bytes: free = 0, promised_bytes: promised } = of;
@@ -79,15 +85,14 @@ function Space({ label, of }: { label: string; of: Pool | PoolNode }) {
   );
 }
 
-/** With less than this share free, a pool counts as full. */
-const FULL = 0.01;
+function disksIn(state: string, disks: ReplicatedDisk[]) {
+  const count = disks.filter((disk) => disk.state === state).length;
+  return count > 0 && <Status state={state} label={`${plural(count, "disk")} ${state}`} />;
+}
 
-function Availability({ of, disks = [] }: { of: Pool | PoolNode; disks?: ReplicatedDisk[] }) {
+function Availability(props: { of: Pool | PoolNode; disks?: ReplicatedDisk[]; fullOnANode?: boolean }) {
+  const { of, disks = [], fullOnANode } = props;
   const { unavailable, capacity_bytes: capacity = 0, free_bytes: free = 0 } = of;
-  const ofDisks = (state: string) => {
-    const count = disks.filter((disk) => disk.state === state).length;
-    return count > 0 && <Status state={state} label={`${plural(count, "disk")} ${state}`} />;
-  };
   if (unavailable) {
     return (
       <span title={unavailable}>
@@ -95,14 +100,20 @@ function Availability({ of, disks = [] }: { of: Pool | PoolNode; disks?: Replica
       </span>
     );
   }
-  const full = free < FULL * capacity && <Status state="full" tone="danger" />;
-  return ofDisks("unavailable") || full || ofDisks("degraded") || <Status state="available" />;
+  const fullHere = 100 * free < (100 - FULL_PERCENT) * capacity;
+  const label = fullHere ? "Full" : "Full on a node";
+  const full = (fullHere || fullOnANode) && <Status state="full" tone="danger" label={label} />;
+  return disksIn("unavailable", disks) || full || disksIn("degraded", disks) || <Status state="available" />;
 }
 
 function PoolState({ pool }: { pool: Pool }) {
   const listed = useResource<ListReplicatedResponse>(pool.kind === "replicated" && "/disks", { everyMs: 15_000 });
+  // The list has only this node's figures. The leader knows those of the others.
+  const findings = useHa().data?.findings ?? [];
+  const full = findings.some((it) => it.kind === "pool-full" && it.subject === pool.name && saysFull(it.text));
   if (pool.kind === "replicated" && !listed.data && !listed.error) return <>–</>;
-  return <Availability of={pool} disks={listed.data?.disks.filter(({ image }) => image.startsWith(`${pool.name}/`))} />;
+  const disks = listed.data?.disks.filter(({ image }) => image.startsWith(`${pool.name}/`));
+  return <Availability of={pool} disks={disks} fullOnANode={full} />;
 }
 
 function locationOf(pool: Pool) {
@@ -160,7 +171,9 @@ export function PoolList() {
           actions={[createPool(), ...(only ? importActions(second ? "" : only.name) : []), editPools()]}
         />
       </PageHeader>
-      <SpaceWarnings of={resource.data?.pools ?? []} />
+      {resource.data?.pools.map((pool) => (
+        <SpaceWarnings key={pool.name} of={[pool]} />
+      ))}
       <Card flush>
         <Loaded from={resource}>
           {({ pools }) => (
@@ -215,7 +228,14 @@ export function PoolPage({ name }: { name: string }) {
       <PageHeader
         title={name}
         back={{ label: "Storage", href: "/storage" }}
-        badges={pool && <Badge>{kindOf(pool)}</Badge>}
+        badges={
+          pool && (
+            <>
+              {disksIn("unavailable", pool.disks) || disksIn("degraded", pool.disks)}
+              <Badge>{kindOf(pool)}</Badge>
+            </>
+          )
+        }
         description={pool && KINDS[pool.kind]?.hint}
       >
         {pool && (
