@@ -4,6 +4,7 @@ import re
 import shutil
 import subprocess
 import tempfile
+import time
 
 import pytest
 from cluster import Cluster, run, wait
@@ -104,6 +105,7 @@ def visit_all(ui, day, screens):
         main = page.get_by_role("main")
         expect(main, path).to_contain_text(text)
         expect(page.get_by_role("status", name="Loading"), path).to_have_count(0)
+        expect(page.locator("figure.graph:not(:has(canvas))"), path).to_have_count(0)
         assert "`" not in main.inner_text(), path
         ui.check(day + path.replace("/", "-"))
     assert not slow
@@ -154,6 +156,12 @@ def test_a_node_is_down(ui, cluster):
         **{path: texts[0] for path, texts in SCREENS.items()}, **dict.fromkeys(OF_N3, "n3 does not answer"),
         "/": "2 of 3 nodes online", "/nodes": "Fenced", "/storage/shared": "The node is fenced",
         **dict.fromkeys(["/ha", "/nodes/n3", "/vms/there"], "Node n3 is down")})
+    figures = ["cpu_milli", "memory_used_bytes", "disk_read_bytes_s", "disk_written_bytes_s",
+               "network_received_bytes_s", "network_sent_bytes_s"]
+    points = [{"at_unix_s": int(time.time()) - age_s, **dict.fromkeys(figures, 500)} for age_s in (90, 60)]
+    page.route("**/api/v1/nodes/n3/usage*", lambda route: route.fulfill(json={"step_s": 30, "points": points}))
+    page.goto("/nodes/n3")
+    expect(page.locator("figcaption").filter(has_text="CPU")).to_contain_text("Used –")
     page.goto("/vms/there/ha")
     expect(page.get_by_text("Current node", exact=True)).to_have_class(re.compile("tone-warn"))
 

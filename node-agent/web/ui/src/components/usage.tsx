@@ -16,21 +16,25 @@ const RANGES = [
   { value: "year", label: "Year" },
 ] as const;
 
-interface Size {
+interface Subject {
   cpus: number;
   memoryBytes: number;
+  /** It reports its usage now, so the last point is current. */
+  live: boolean;
 }
 
-function Graphs({ history, cpus, memoryBytes }: Size & { history: UsageHistoryResponse }) {
-  // A step without a point becomes a gap in the line.
+function Graphs({ history, cpus, memoryBytes, live }: Subject & { history: UsageHistoryResponse }) {
+  // A step without a point becomes a gap in the line. So does the time since a stop or a failure.
   const steps = useMemo(
     () =>
       history.points.flatMap((point, index): { at: number; point?: UsagePoint }[] => {
         const next = point.at_unix_s + history.step_s;
-        const gap = (history.points[index + 1]?.at_unix_s ?? next) > next;
-        return [{ at: point.at_unix_s, point }, ...(gap ? [{ at: next }] : [])];
+        const following = history.points[index + 1];
+        const gap = following ? following.at_unix_s > next : !live && index > 0;
+        const at = following ? next : Math.max(next, Date.now() / 1000);
+        return [{ at: point.at_unix_s, point }, ...(gap ? [{ at }] : [])];
       }),
-    [history],
+    [history, live],
   );
   const times = steps.map(({ at }) => 1000 * at);
   const line = (label: string, key: keyof UsagePoint, scale = 1) => ({
@@ -73,7 +77,7 @@ function Graphs({ history, cpus, memoryBytes }: Size & { history: UsageHistoryRe
 }
 
 /** The usage history at `path`, which is that of a VM or a node. */
-export function UsageGraphs({ path, ...size }: Size & { path: string }) {
+export function UsageGraphs({ path, ...subject }: Subject & { path: string }) {
   const range = RANGES.find(({ value }) => value === query("range"))?.value ?? "";
   const everyMs = range === "" || range === "day" ? 15_000 : 60_000;
   const history = useResource<UsageHistoryResponse>(`${path}?range=${range || "hour"}`, { everyMs });
@@ -87,7 +91,7 @@ export function UsageGraphs({ path, ...size }: Size & { path: string }) {
           history.points.length === 0 ? (
             <p class="muted">No usage was recorded in the last {range || "hour"}.</p>
           ) : (
-            <Graphs history={history} {...size} />
+            <Graphs history={history} {...subject} />
           )
         }
       </Loaded>

@@ -113,7 +113,7 @@ function Summary({ node }: { node: Node }) {
         <Stat label="VMs" icon={Monitor} value={node.vms.length} href={url`/nodes/${name}/vms`} />
       </div>
       {(usage || node.state !== "online") && (
-        <UsageGraphs path={url`/nodes/${name}/usage`} cpus={cpus} memoryBytes={memory} />
+        <UsageGraphs path={url`/nodes/${name}/usage`} cpus={cpus} memoryBytes={memory} live={!!usage} />
       )}
       <div class="grid">
         <Card title="Details">

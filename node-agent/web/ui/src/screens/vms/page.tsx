@@ -125,7 +125,7 @@ export function VmPage({ name, tab }: { name: string; tab: string }) {
   const resource = useVm(name);
   const vm = resource.data;
   // The node of a VM that reports its usage is up.
-  const nodePath = vm?.node && !vm.usage && can("Nodes.List") && url`/nodes/${vm.node}`;
+  const nodePath = vm?.node && !vm.usage && can("Nodes.Show") && url`/nodes/${vm.node}`;
   const node = useResource<Node>(nodePath, { everyMs: USAGE_MS }).data;
   return (
     <>
