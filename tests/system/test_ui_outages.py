@@ -34,7 +34,7 @@ SCREENS = {
     "/vms/there/document": ('name = "there"', 'name = "there"'),
     "/vms/there/tasks": ("No recent tasks", "No recent tasks"),
     "/tasks": ("Running", "Running"),
-    "/guide": ("Add nodes", "no majority"),
+    "/guide": ("Add nodes", NO_QUORUM),
     "/nodes": ("needs 2 of 3", "Lost"),
     "/nodes/n1": ("Version", "Version"),
     "/nodes/n3": ("Version", "Version"),
@@ -236,7 +236,9 @@ def test_there_is_no_quorum(ui, cluster):
     # By then, a read has waited for the quorum in vain.
     wait("reads fail", lambda: cluster.admin.get("/api/v1/ha/events").status_code == 503)
     screens = {path: texts[1] for path, texts in SCREENS.items()}
-    visit_all(ui, "no-quorum", {**screens, **dict.fromkeys(OF_N3, NO_QUORUM), "/nodes/n3/checks": "no majority"})
+    visit_all(ui, "no-quorum", {**screens, **dict.fromkeys(OF_N3, NO_QUORUM)})
+    page.goto("/vms")
+    expect(button(page, "Create VM")).to_be_disabled()
     page.goto("/nodes")
     expect(row(page, "n2")).to_contain_text("Unknown")
     expect(row(page, "n1")).not_to_contain_text("Leader")

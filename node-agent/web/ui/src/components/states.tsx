@@ -74,17 +74,19 @@ export function Loading() {
   );
 }
 
+export function NoQuorum({ children }: { children?: string }) {
+  return (
+    <Empty icon={TriangleAlert} tone="warn" title="Not available without a quorum">
+      {children ?? "This appears by itself when most voters are back."}
+    </Empty>
+  );
+}
+
 /** Renders a resource's last value, or else its loading or error state. */
 export function Loaded<T>({ from, children }: { from: Resource<T>; children: (data: T) => ComponentChildren }) {
   if (from.data !== undefined) return <>{children(from.data)}</>;
   if (!from.error) return <Loading />;
-  if (from.error.status === 503 && readOnly.value) {
-    return (
-      <Empty icon={TriangleAlert} tone="warn" title="Not available without a quorum">
-        This appears by itself when most voters are back.
-      </Empty>
-    );
-  }
+  if (from.error.status === 503 && readOnly.value) return <NoQuorum />;
   const title = { 403: "Your role does not allow this", 404: "Not found" }[from.error.status];
   return (
     <Empty

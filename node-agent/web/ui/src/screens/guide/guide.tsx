@@ -6,10 +6,10 @@ import { Button } from "../../components/button";
 import { CodeBlock } from "../../components/code";
 import { Card, PageHeader } from "../../components/layout";
 import { Prose } from "../../components/prose";
-import { ErrorNotice, Loading } from "../../components/states";
+import { Loaded, Loading } from "../../components/states";
 import { Status } from "../../components/status";
 import { useNetworks, usePools, useVms } from "../../live/lists";
-import { useResource } from "../../live/resource";
+import { useResource, type Resource } from "../../live/resource";
 import { can } from "../../session";
 import { useJobs, useRepos } from "../backups/data";
 import { lanOf, lanStep, useHosts } from "./lan";
@@ -59,8 +59,9 @@ function Steps() {
   const members = status.data?.members.flatMap(({ member }) => (member ? [member] : [])) ?? [];
   const hosts = useHosts(members.filter((member) => !member.witness));
   if (!status.data || !pools.data || !networks.data || !vms.data || !repos.data || !jobs.data) {
-    const error = [status, pools, networks, vms, repos, jobs].find((source) => !source.data && source.error)?.error;
-    return <div class="card-body">{error ? <ErrorNotice error={error} /> : <Loading />}</div>;
+    const sources: Resource<unknown>[] = [status, pools, networks, vms, repos, jobs];
+    const failed = sources.find((source) => !source.data && source.error);
+    return <div class="card-body">{failed ? <Loaded from={failed}>{() => null}</Loaded> : <Loading />}</div>;
   }
 
   const shared = sharedPool(pools.data.pools);

@@ -8,15 +8,16 @@ import { Button } from "../../components/button";
 import { useDryRun } from "../../components/editor";
 import { Card } from "../../components/layout";
 import { Prose } from "../../components/prose";
-import { Empty, Loading, TONE_ICONS } from "../../components/states";
+import { Empty, Loading, NoQuorum, TONE_ICONS } from "../../components/states";
 import { Status } from "../../components/status";
 import { capitalize } from "../../format";
+import { readOnly } from "../../session";
 
 const titleOf = (check: string) => (["kvm", "cpu"].includes(check) ? check.toUpperCase() : capitalize(check));
 
 export function Checks({ name }: { name: string }) {
   const [run, setRun] = useState(0);
-  const { answer, error } = useDryRun(String(run), (signal) =>
+  const { answer, error } = useDryRun(!readOnly.value && String(run), (signal) =>
     api.post<CheckNodeResponse>(url`/nodes/${name}/check`, {}, { signal }),
   );
   return (
@@ -26,12 +27,16 @@ export function Checks({ name }: { name: string }) {
         description="What VMs, migration and failover need of this node."
         flush
         actions={
-          <Button small icon={RefreshCw} busy={!answer && !error} onClick={() => setRun(run + 1)}>
-            Check again
-          </Button>
+          !readOnly.value && (
+            <Button small icon={RefreshCw} busy={!answer && !error} onClick={() => setRun(run + 1)}>
+              Check again
+            </Button>
+          )
         }
       >
-        {answer ? (
+        {readOnly.value ? (
+          <NoQuorum>Run the command below as root on the node.</NoQuorum>
+        ) : answer ? (
           <ul class="list">
             {answer.checks.map(({ name, status, found, remedy }) => (
               <li key={name + found}>

@@ -12,7 +12,7 @@ import { sorted, Table, type Column } from "../../components/table";
 import { bytes, capitalize, duration, grouped, plural } from "../../format";
 import { USAGE_MS, useMarkedVms, useVms, type VmSummary } from "../../live/lists";
 import { navigate, query, setQuery, typeQuery } from "../../router";
-import { can } from "../../session";
+import { can, readOnly } from "../../session";
 import { bulkActions } from "./bulk";
 import { mayClone, vmActions } from "./lifecycle";
 import { CREATE_PAGE, MemoryMeter, stateOf, VmStatus } from "./parts";
@@ -231,7 +231,7 @@ export function VmList() {
   const resource = useVms(USAGE_MS);
   const vms = useMarkedVms(resource.data?.vms) ?? [];
   const create = can("Vms.Create", "any") && (
-    <Button variant="primary" icon={Plus} href={CREATE_PAGE}>
+    <Button variant="primary" icon={Plus} href={readOnly.value ? undefined : CREATE_PAGE} disabled={readOnly.value}>
       Create VM
     </Button>
   );
