@@ -107,7 +107,7 @@ def test_a_passkey_is_added_logs_in_and_is_removed(ui):
 
 def test_the_overview_shows_a_failed_task_as_it_happens(ui):
     page = ui.log_in()
-    expect(page.get_by_text("Quorum is lost")).to_be_visible()
+    expect(page.get_by_text("Would lose the quorum")).to_be_visible()
     task = fail_a_task(ui.cluster, "broken")
     finding = page.get_by_role("link", name="Task failed: Snapshot broken")
     expect(finding).to_be_visible()

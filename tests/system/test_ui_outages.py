@@ -43,7 +43,7 @@ SCREENS = {
     "/nodes/n3/firewall": ("Add rule", NO_QUORUM),
     "/nodes/n3/events": ("Event", NO_QUORUM),
     "/ha": ("Protected VMs", "HA does nothing without a quorum"),
-    "/ha/events": ("there", NO_QUORUM),
+    "/ha/events": ("created by root on n3", NO_QUORUM),
     "/ha/rules": ("No rules", "No rules"),
     "/ha/simulate": ("n3", "n3"),
     "/storage": ("small", "small"),
@@ -67,7 +67,7 @@ SCREENS = {
     "/settings/registries": ("Add registry", NO_QUORUM),
     "/settings/certificates": ("Serial number", NO_QUORUM),
     "/settings/updates": ("Check for updates", "Check for updates"),
-    "/settings/upgrade": ("Highest level", "Highest level"),
+    "/settings/upgrade": ("The cluster is at the highest level", "Highest level"),
     "/account": ("harness", "harness"),
     "/reference": ("List VMs", "List VMs"),
 }
@@ -151,6 +151,7 @@ def test_a_node_is_down(ui, cluster):
     expect(entry).not_to_contain_text("there")
     expect(button(entry, "Confirm it is off")).to_have_count(0)
     expect(findings(page).get_by_role("listitem").filter(has_text=re.compile("^[^:]*n3"))).to_have_count(1)
+    expect(page.get_by_text("Would lose the quorum")).to_have_count(2)
     look(ui, "down-findings")
     visit_all(ui, "down", {
         **{path: texts[0] for path, texts in SCREENS.items()}, **dict.fromkeys(OF_N3, "n3 does not answer"),

@@ -6,7 +6,7 @@ import { Card } from "../../components/layout";
 import { Prose } from "../../components/prose";
 import { Empty, Loaded } from "../../components/states";
 import { Table, type Column } from "../../components/table";
-import { capitalize, dateTime } from "../../format";
+import { dateTime } from "../../format";
 import { useResource } from "../../live/resource";
 import { query, setQuery } from "../../router";
 
@@ -14,7 +14,7 @@ const LIMIT = 200;
 
 const COLUMNS: Column<HaEvent>[] = [
   { title: "Subject", cell: (event) => <span class="name">{event.subject || "Cluster"}</span> },
-  { title: "Event", wrap: true, width: "55%", cell: (event) => <Prose text={capitalize(event.event)} /> },
+  { title: "Event", wrap: true, width: "55%", cell: (event) => <Prose text={event.event} /> },
   { title: "By", wideOnly: true, cell: (event) => event.author },
   { title: "Time", right: true, cell: (event) => <span class="muted">{dateTime(event.at_ms)}</span> },
 ];

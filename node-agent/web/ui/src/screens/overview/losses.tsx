@@ -9,7 +9,7 @@ import { plural, someOf } from "../../format";
 import { useResource } from "../../live/resource";
 
 function Verdict({ loss }: { loss: NodeFailure }) {
-  if (!loss.quorum) return <Badge tone="danger">Quorum is lost</Badge>;
+  if (!loss.quorum) return <Badge tone="danger">Would lose the quorum</Badge>;
   const down = loss.unplaceable.length + loss.wait.length;
   if (down > 0)
     return (
@@ -34,8 +34,8 @@ function Loss({ loss }: { loss: NodeFailure }) {
           <Verdict loss={loss} />
         </div>
         <p class="hint">
-          {loss.voters_left} of {plural(loss.voters, "voter")} left
-          {!loss.quorum && ": nothing can be changed or recovered"}
+          {loss.voters_left} of {plural(loss.voters, "voter")} would be left
+          {!loss.quorum && ": nothing could be changed or recovered"}
         </p>
         {groups.map(
           ([label, vms]) =>

@@ -9,11 +9,12 @@ import { Prose } from "../../components/prose";
 import { Loaded, Notice } from "../../components/states";
 import { Status } from "../../components/status";
 import { Table, type Column } from "../../components/table";
+import { capitalize } from "../../format";
 import { useResource } from "../../live/resource";
 
 const COLUMNS: Column<NodeRelease>[] = [
   { title: "Node", cell: (it) => <span class="name">{it.name}</span> },
-  { title: "State", cell: (it) => <Status state={it.online ? "online" : "offline"} /> },
+  { title: "State", cell: (it) => <Status state={it.online ? "online" : "offline"} tone={it.online ? "ok" : "warn"} /> },
   { title: "Version", cell: (it) => it.version || "Unknown" },
   { title: "Highest level", right: true, cell: (it) => it.max_level },
 ];
@@ -30,6 +31,9 @@ const finish = ({ level, max_level }: UpgradeStatus) =>
     run: () => api.post("/cluster/upgrade/finish"),
   });
 
+const nextStep = ({ next_step: step }: UpgradeStatus) =>
+  step.startsWith("none: ") ? capitalize(step.replace("none: ", "")) : `Next step: ${step}`;
+
 export function Upgrade() {
   const resource = useResource<UpgradeStatus>("/cluster/upgrade", { everyMs: 15_000 });
   return (
@@ -40,7 +44,7 @@ export function Upgrade() {
             tone={status.nodes.every((node) => node.max_level === status.level) ? "ok" : "info"}
             title={`The cluster is at feature level ${status.level}`}
           >
-            Next step: <Prose text={status.next_step} />
+            <Prose text={nextStep(status)} />
           </Notice>
           <Card
             title="Releases"

@@ -110,7 +110,8 @@ const settingsOf = (nic: Nic) =>
   ].filter(Boolean);
 
 export function Nics({ subject }: { subject: Subject }) {
-  const networks = useNetworks().data?.networks ?? [];
+  const known = useNetworks().data?.networks;
+  const networks = known ?? [];
   const rows = (subject.spec.nics ?? []).map((nic, at) => ({ ...nic, at }));
   const columns: Column<Nic & { at: number }>[] = [
     {
@@ -151,7 +152,7 @@ export function Nics({ subject }: { subject: Subject }) {
         rows={rows}
         columns={columns}
         rowKey={(nic) => String(nic.at)}
-        empty={<p class="vm-none">The VM has no NIC{networks.length === 0 && ", and the cluster has no network"}.</p>}
+        empty={<p class="vm-none">The VM has no NIC{known?.length === 0 && ", and the cluster has no network"}.</p>}
       />
     </Card>
   );
