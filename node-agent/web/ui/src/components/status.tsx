@@ -15,7 +15,7 @@ export function Badge(props: { tone?: Tone; title?: string; children: ComponentC
 const STATES: [Tone, string[]][] = [
   ["ok", ["started", "online", "done", "ok", "available", "armed", "active"]],
   ["info", ["running", "starting", "stopping", "migrating", "recovering", "draining"]],
-  ["warn", ["paused", "isolated", "maintenance", "unknown", "warning", "degraded", "disarmed"]],
+  ["warn", ["paused", "isolated", "maintenance", "unknown", "warning", "degraded", "disarmed", "offline"]],
   ["danger", ["error", "failed", "unplaceable", "fencing", "fenced", "unavailable"]],
 ];
 

@@ -14,7 +14,7 @@ import { useResource } from "../../live/resource";
 
 const COLUMNS: Column<NodeRelease>[] = [
   { title: "Node", cell: (it) => <span class="name">{it.name}</span> },
-  { title: "State", cell: (it) => <Status state={it.online ? "online" : "offline"} tone={it.online ? "ok" : "warn"} /> },
+  { title: "State", cell: (it) => <Status state={it.online ? "online" : "offline"} /> },
   { title: "Version", cell: (it) => it.version || "Unknown" },
   { title: "Highest level", right: true, cell: (it) => it.max_level },
 ];

@@ -69,7 +69,12 @@ export function Summary({ vm }: { vm: Vm }) {
               <p class="muted">A template never runs. Each clone of it is a new VM with its own copy of the disks.</p>
             </Card>
           ) : (
-            <UsageGraphs path={url`/vms/${vm.name}/usage`} cpus={vm.cpus} memoryBytes={vm.memory_bytes} live={!!vm.usage} />
+            <UsageGraphs
+              path={url`/vms/${vm.name}/usage`}
+              cpus={vm.cpus}
+              memoryBytes={vm.memory_bytes}
+              live={!!vm.usage}
+            />
           )}
           {!vm.usage && events}
         </div>
