@@ -21,8 +21,10 @@ use super::launch::Launch;
 
 /// The parameters after the first four skip the kernel's self-tests and the probes for devices that `virt`
 /// lacks. Virtio needs no bounce buffer, which would take 64 MiB of a large guest. udev must not rename `eth0`.
+/// The files of tracefs would take 9 MiB.
 pub(super) const CMDLINE: &str = "console=ttyS0 quiet panic=1 memhp_default_state=online_movable \
-    cryptomgr.notests no_timer_check 8250.nr_uarts=1 i8042.nokbd i8042.noaux swiotlb=noforce net.ifnames=0";
+    cryptomgr.notests no_timer_check 8250.nr_uarts=1 i8042.nokbd i8042.noaux swiotlb=noforce net.ifnames=0 \
+    initcall_blacklist=tracer_init_tracefs,ftrace_check_for_weak_functions";
 
 /// The largest document fits, even if JSON escapes all of its text. The zeros take no memory.
 const DISK_BYTES: u64 = 4 << 20;
