@@ -13,7 +13,8 @@ from proxmox import Clients
 
 PACKER = Path(os.environ["HOLDFAST_CACHE"], "packages/packer/usr/bin/packer")
 IS_DEBIAN_13 = platform.freedesktop_os_release().get("VERSION_ID") == "13"
-pytestmark = [pytest.mark.full, pytest.mark.needs("virtualization"),
+# Packer does not finish within its time limit under the instruction clock.
+pytestmark = [pytest.mark.full, pytest.mark.needs("virtualization"), pytest.mark.real_clock,
               pytest.mark.skipif(IS_DEBIAN_13 and not PACKER.exists(), reason="Debian 13 has no Packer")]
 
 
