@@ -98,8 +98,8 @@ def cluster():
 
 def visit_all(ui, day, screens):
     """Each screen says its text, shows no raw backtick, and waits long for no request."""
-    page, slow = ui.page, []
-    page.on("requestfinished", lambda request: request.timing["responseStart"] > QUICK_MS and slow.append(request.url))
+    page, timings, began_ms = ui.page, [], time.time() * 1000
+    page.on("requestfinished", lambda request: timings.append((request.url, request.timing)))
     for path, text in screens.items():
         page.goto(path)
         main = page.get_by_role("main")
@@ -108,7 +108,8 @@ def visit_all(ui, day, screens):
         expect(page.locator("figure.graph:not(:has(canvas))"), path).to_have_count(0)
         assert "`" not in main.inner_text(), path
         ui.check(day + path.replace("/", "-"))
-    assert not slow
+    # An earlier request may be the one that found the outage.
+    assert not [url for url, it in timings if it["startTime"] >= began_ms and it["responseStart"] > QUICK_MS]
 
 
 def finding(page, title):
