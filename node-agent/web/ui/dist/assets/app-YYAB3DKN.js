@@ -656,12 +656,13 @@ function Loading() {
     /* @__PURE__ */ jsx5("div", {})
   ] });
 }
+function NoQuorum({ children }) {
+  return /* @__PURE__ */ jsx5(Empty, { icon: TriangleAlert, tone: "warn", title: "Not available without a quorum", children: children ?? "This appears by itself when most voters are back." });
+}
 function Loaded({ from, children }) {
   if (from.data !== void 0) return /* @__PURE__ */ jsx5(Fragment5, { children: children(from.data) });
   if (!from.error) return /* @__PURE__ */ jsx5(Loading, {});
-  if (from.error.status === 503 && readOnly.value) {
-    return /* @__PURE__ */ jsx5(Empty, { icon: TriangleAlert, tone: "warn", title: "Not available without a quorum", children: "This appears by itself when most voters are back." });
-  }
+  if (from.error.status === 503 && readOnly.value) return /* @__PURE__ */ jsx5(NoQuorum, {});
   const title = { 403: "Your role does not allow this", 404: "Not found" }[from.error.status];
   return /* @__PURE__ */ jsx5(
     Empty,
@@ -943,7 +944,7 @@ function Badge(props) {
 var STATES = [
   ["ok", ["started", "online", "done", "ok", "available", "armed", "active"]],
   ["info", ["running", "starting", "stopping", "migrating", "recovering", "draining"]],
-  ["warn", ["paused", "isolated", "maintenance", "unknown", "warning", "degraded", "disarmed"]],
+  ["warn", ["paused", "isolated", "maintenance", "unknown", "warning", "degraded", "disarmed", "offline"]],
   ["danger", ["error", "failed", "unplaceable", "fencing", "fenced", "unavailable"]]
 ];
 var toneOf = (state) => STATES.find(([, states]) => states.includes(state))?.[0] ?? "neutral";
@@ -1904,6 +1905,7 @@ var numberOrAbsent = (value) => Number.isNaN(value) ? void 0 : value;
 import { useEffect as useEffect9, useRef as useRef8 } from "./lib-preact-3d10af82.js";
 
 // src/live/lists.ts
+import { useMemo as useMemo5 } from "./lib-preact-3d10af82.js";
 var USAGE_MS = 5e3;
 var VM_FIELDS = [
   "name",
@@ -1925,6 +1927,16 @@ var VM_FIELDS = [
 ];
 var useVms = (everyMs) => useResource(can("Vms.Select") && `/vms?fields=${VM_FIELDS.join(",")}`, { everyMs });
 var useNodes = (everyMs) => useResource(can("Nodes.List") && "/nodes", { everyMs });
+var isDown = ({ state }) => state === "fenced" || !readOnly.value && (state === "unknown" || state === "fencing");
+var isActive = ({ phase }) => ["starting", "started", "stopping", "migrating", "relocating"].includes(phase);
+function useMarkedVms(vms2) {
+  const isSilent = (vm) => !vm.usage && isActive(vm);
+  const wanted = !!vms2?.some(isSilent) && can("Nodes.List");
+  const nodes = useResource(wanted && "/nodes", { everyMs: USAGE_MS }).data?.nodes ?? [];
+  const down = nodes.filter(isDown).map(({ name }) => name);
+  const mark = (vm) => isSilent(vm) && down.includes(vm.node) ? { ...vm, unconfirmed: true } : vm;
+  return useMemo5(() => down.length > 0 ? vms2?.map(mark) : vms2, [vms2, down.join(" ")]);
+}
 var usePools = () => useResource(can("Storage.ListPools") && "/pools", { everyMs: 3e4 });
 var useNetworks = () => useResource(can("Storage.ListNetworks") && "/networks");
 var useHa = () => useResource(can("Ha.Status") && "/ha", { everyMs: 15e3 });
@@ -2817,7 +2829,7 @@ import {
 
 // src/screens/audit/page.tsx
 import { ScrollText } from "./lib-lucide-04e4c0bf.js";
-import { useEffect as useEffect12, useMemo as useMemo5, useState as useState12 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect12, useMemo as useMemo6, useState as useState12 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment21, jsx as jsx29, jsxs as jsxs25 } from "./lib-preact-3d10af82.js";
 var FIRST = 100;
 var MOST2 = 5e3;
@@ -2881,7 +2893,7 @@ function AuditPage() {
   const bind = (name) => ({ value: query(name), onChange: (value) => setQuery(name, value) });
   const [user2, call, subject] = ["user", "call", "subject"].map((name) => query(name).trim());
   const period = PERIODS.find(({ value }) => value === query("since"));
-  const since = useMemo5(() => period?.hours ? Date.now() - period.hours * 36e5 : void 0, [period]);
+  const since = useMemo6(() => period?.hours ? Date.now() - period.hours * 36e5 : void 0, [period]);
   const failed = !!query("failed");
   const path = useSettled(withQuery("/audit", { limit, user: user2, call, subject, failed, since_unix_ms: since }));
   const resource = useResource(path, { everyMs: 1e4 });
@@ -3444,7 +3456,7 @@ import { Fragment as Fragment25, jsx as jsx35, jsxs as jsxs31 } from "./lib-prea
 var LIMIT = 200;
 var COLUMNS6 = [
   { title: "Subject", cell: (event) => /* @__PURE__ */ jsx35("span", { class: "name", children: event.subject || "Cluster" }) },
-  { title: "Event", wrap: true, width: "55%", cell: (event) => /* @__PURE__ */ jsx35(Prose, { text: capitalize(event.event) }) },
+  { title: "Event", wrap: true, width: "55%", cell: (event) => /* @__PURE__ */ jsx35(Prose, { text: event.event }) },
   { title: "By", wideOnly: true, cell: (event) => event.author },
   { title: "Time", right: true, cell: (event) => /* @__PURE__ */ jsx35("span", { class: "muted", children: dateTime(event.at_ms) }) }
 ];
@@ -4047,12 +4059,19 @@ function nodeActions(node) {
   ];
 }
 
+// src/screens/storage/space.ts
+var FULL_PERCENT = 99;
+function saysFull(warning) {
+  const used = /(\d+) % full/.exec(warning)?.[1];
+  return used ? Number(used) >= FULL_PERCENT : !warning.includes("is overcommitted");
+}
+
 // src/screens/overview/causes.ts
 var forEach = (nodes, make, label) => nodes.map((name) => {
   const action2 = make({ name });
   return { ...action2, label: `${label ?? action2.label}${nodes.length > 1 ? ` (${name})` : ""}` };
 });
-function causeOf(kind, subject, nodes) {
+function causeOf(kind, subject, nodes, texts) {
   const on = someOf(nodes);
   const node = (tab = "") => url`/nodes/${nodes[0] ?? ""}` + tab;
   const pool = { href: url`/storage/${subject}`, link: "Show the pool" };
@@ -4089,7 +4108,7 @@ function causeOf(kind, subject, nodes) {
     case "pool-unavailable":
       return { tone: "danger", title: `Pool ${subject} is unavailable on ${on}`, ...pool };
     case "pool-full":
-      return { title: `Pool ${subject} is running out of space`, ...pool, link: "Free space" };
+      return texts.some(saysFull) ? { tone: "danger", title: `Pool ${subject} is full`, ...pool, link: "Free space" } : { title: `Pool ${subject} is running out of space`, ...pool, link: "Free space" };
     case "pool-overcommitted":
       return { title: `Pool ${subject} is overcommitted`, ...pool };
     case "disk-errors":
@@ -4129,24 +4148,56 @@ function ofCauses(reported) {
   const unknown = [];
   const found = [...groups.values()].flatMap((group) => {
     const nodes = [...new Set(group.map(({ node }) => node).filter(Boolean))];
-    const cause = group[0] && causeOf(group[0].kind, group[0].subject, nodes);
+    const details = linesOf(group);
+    const cause = group[0] && causeOf(group[0].kind, group[0].subject, nodes, details);
     if (!cause) unknown.push(...group);
-    return cause ? [{ tone: "warn", ...cause, details: linesOf(group) }] : [];
+    return cause ? [{ tone: "warn", ...cause, details }] : [];
   });
   if (unknown.length === 0) return found;
   return [...found, { tone: "warn", title: "Protection is degraded", details: linesOf(unknown), href: "/ha" }];
 }
 
+// src/screens/nodes/state.tsx
+import { jsx as jsx40, jsxs as jsxs36 } from "./lib-preact-3d10af82.js";
+var OUTAGES = {
+  unknown: ["does not answer", "Check its power and its network. Its HA VMs start elsewhere once it is fenced."],
+  fencing: ["is being fenced", "Its HA VMs start elsewhere once it is known to be off."],
+  fenced: ["is down", "It is fenced. Switch it on or restart its agent, and it rejoins the cluster."]
+};
+function outageOf({ name, state }) {
+  const [words2 = "", advice = ""] = OUTAGES[state] ?? [];
+  return { title: `Node ${name} ${words2}`, advice };
+}
+var needsRelease = (vm) => !vm.ha && isActive(vm);
+function NodeState({ node: { state, draining } }) {
+  if (state === "fencing" && readOnly.value) return /* @__PURE__ */ jsx40(Status, { state: "unknown" });
+  return /* @__PURE__ */ jsx40(Status, { state: draining && state === "online" ? "draining" : state });
+}
+function LeaderBadge({ node }) {
+  return node.leader && node.state !== "unknown" && !readOnly.value ? /* @__PURE__ */ jsx40(Badge, { children: "Leader" }) : null;
+}
+function OutageNotice({ node, vms: vms2 }) {
+  if (!node || !isDown(node)) return null;
+  const { title, advice } = outageOf(node);
+  return /* @__PURE__ */ jsx40(Notice, { tone: "warn", title, children: /* @__PURE__ */ jsxs36("div", { class: "stack tight", children: [
+    /* @__PURE__ */ jsx40("p", { children: advice }),
+    vms2.some(needsRelease) && /* @__PURE__ */ jsxs36("div", { class: "row wrap", children: [
+      "A VM without HA may still run there, and cannot start elsewhere yet.",
+      /* @__PURE__ */ jsx40(ActionButton, { small: true, action: confirmOff(node) })
+    ] })
+  ] }) });
+}
+
 // src/screens/storage/copies.tsx
 import { ArrowRightLeft, GitCompare, TriangleAlert as TriangleAlert2 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment29, jsx as jsx40, jsxs as jsxs36 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment29, jsx as jsx41, jsxs as jsxs37 } from "./lib-preact-3d10af82.js";
 var TONES = { "in-sync": "ok", syncing: "info" };
 function Loss({ image, node }) {
   const { answer, error } = useDryRun(
     node,
     (signal12) => api.post("/disks/use-stale-copy", { image, node }, { signal: signal12 })
   );
-  return answer ? /* @__PURE__ */ jsx40(Notice, { tone: "danger", children: capitalize(answer.loss) }) : /* @__PURE__ */ jsx40(ErrorNotice, { error });
+  return answer ? /* @__PURE__ */ jsx41(Notice, { tone: "danger", children: capitalize(answer.loss) }) : /* @__PURE__ */ jsx41(ErrorNotice, { error });
 }
 var CONSISTENT = ["up-to-date", "verifying", "waiting"];
 function staleCopyActions({ image, copies, retired, state }) {
@@ -4159,7 +4210,7 @@ function staleCopyActions({ image, copies, retired, state }) {
       needs: "Volumes.UseStaleCopy",
       confirm: "All writes that this copy lacks are lost for good, even if the other node returns.",
       confirmName: image,
-      form: () => /* @__PURE__ */ jsx40(Loss, { image, node }),
+      form: () => /* @__PURE__ */ jsx41(Loss, { image, node }),
       command: () => clusterctl("storage", "copy", "use-stale", image, node, "--accept-data-loss"),
       run: () => api.post("/disks/use-stale-copy", { image, node, accept_data_loss: true })
     })
@@ -4185,7 +4236,7 @@ function diskActions(disk, nodes) {
       when: others.length > 0,
       description: "The copy on the VM's node stays. The other one is kept until the new copy is complete; the task warns if that is not possible.",
       initial: { node: others[0] ?? "" },
-      form: (form) => /* @__PURE__ */ jsx40(SelectField, { label: "To node", options: others, ...form.bind("node") }),
+      form: (form) => /* @__PURE__ */ jsx41(SelectField, { label: "To node", options: others, ...form.bind("node") }),
       follow: true,
       command: ({ node }) => clusterctl("storage", "copy", "move", image, node),
       run: ({ node }) => api.post("/disks/move-copy", { image, node })
@@ -4205,61 +4256,55 @@ var sizeText = ({ size_bytes: size, allocated_bytes: used, thin }) => `${used ==
 function Copies({ pool }) {
   const nodes = pool.nodes.filter((node) => !node.unavailable).map(({ node }) => node);
   const columns5 = [
-    { title: "Disk", sort: (disk) => disk.image, cell: (disk) => /* @__PURE__ */ jsx40("span", { class: "name", children: disk.image }) },
-    { title: "VM", wideOnly: true, cell: ({ vm }) => vm ? /* @__PURE__ */ jsx40("a", { href: url`/vms/${vm}`, children: vm }) : "\u2013" },
+    { title: "Disk", sort: (disk) => disk.image, cell: (disk) => /* @__PURE__ */ jsx41("span", { class: "name", children: disk.image }) },
+    { title: "VM", wideOnly: true, cell: ({ vm }) => vm ? /* @__PURE__ */ jsx41("a", { href: url`/vms/${vm}`, children: vm }) : "\u2013" },
     { title: "Size", wideOnly: true, sort: (disk) => disk.size_bytes, cell: sizeText },
     {
       title: "State",
       sort: (disk) => disk.state,
-      cell: ({ state }) => /* @__PURE__ */ jsx40(Status, { state, tone: TONES[state], label: capitalize(state.replace("-", " ")) })
+      cell: ({ state }) => /* @__PURE__ */ jsx41(Status, { state, tone: TONES[state], label: capitalize(state.replace("-", " ")) })
     },
     {
       title: "Copies",
       wrap: true,
       wideOnly: true,
-      cell: (disk) => /* @__PURE__ */ jsxs36(Fragment29, { children: [
-        /* @__PURE__ */ jsx40(Prose, { text: disk.copies.map(copyText).join(" \xB7 ") }),
-        /* @__PURE__ */ jsx40("div", { children: [...notesOf(disk)].join(" \xB7 ") }),
-        /* @__PURE__ */ jsx40("div", { class: "hint", children: /* @__PURE__ */ jsx40(Prose, { text: capitalize(disk.risk) }) })
+      cell: (disk) => /* @__PURE__ */ jsxs37(Fragment29, { children: [
+        /* @__PURE__ */ jsx41(Prose, { text: disk.copies.map(copyText).join(" \xB7 ") }),
+        /* @__PURE__ */ jsx41("div", { children: [...notesOf(disk)].join(" \xB7 ") }),
+        /* @__PURE__ */ jsx41("div", { class: "hint", children: /* @__PURE__ */ jsx41(Prose, { text: capitalize(disk.risk) }) })
       ] })
     },
     {
       title: "Compared",
       right: true,
       wideOnly: true,
-      cell: ({ verified_unix_ms: at }) => at ? /* @__PURE__ */ jsx40(Time, { unixMs: at }) : "Never"
+      cell: ({ verified_unix_ms: at }) => at ? /* @__PURE__ */ jsx41(Time, { unixMs: at }) : "Never"
     },
     actionColumn(
       (disk) => disk.image,
       (disk) => diskActions(disk, nodes)
     )
   ];
-  return /* @__PURE__ */ jsx40(Card, { title: "Replicated disks", flush: true, children: /* @__PURE__ */ jsx40(Table, { label: "Replicated disks", rows: pool.disks, columns: columns5, rowKey: (disk) => disk.image, sortBy: "Disk" }) });
+  return /* @__PURE__ */ jsx41(Card, { title: "Replicated disks", flush: true, children: /* @__PURE__ */ jsx41(Table, { label: "Replicated disks", rows: pool.disks, columns: columns5, rowKey: (disk) => disk.image, sortBy: "Disk" }) });
 }
 
 // src/screens/overview/outages.ts
-var STATES2 = {
-  unknown: ["does not answer", "Check its power and its network. Its HA VMs start elsewhere once it is fenced."],
-  fencing: ["is being fenced", "Its HA VMs start elsewhere once it is known to be off."],
-  fenced: ["is down", "It is fenced. Switch it on or restart its agent, and it rejoins the cluster."]
-};
-var isDown = (node) => node.state in STATES2;
 var hasCopyOn = (disk, node) => disk.copies.some((copy) => copy.node === node);
 var waitsForNode = (vm) => vm.phase === "recovering" || vm.phase === "unplaceable";
 var listed = (one, many, names) => names.length > 0 ? [`${plural(names.length, one, many)}: ${someOf(names, 6)}.`] : [];
 var staleCopyRemedies = (disk) => staleCopyActions(disk).map((action2) => ({ ...action2, label: `${action2.label} for ${disk.image}` }));
 function ofDownNode(node, reported, vms2, disks) {
-  const [words2 = "", advice = ""] = STATES2[node.state] ?? [];
+  const { title, advice } = outageOf(node);
   const has = (kind) => reported.some((it) => it.kind === kind);
   const own = vms2.filter((vm) => vm.node === node.name);
   const names = (wanted) => own.filter(wanted).map((vm) => vm.name);
   const inState = (state) => disks.filter((disk) => disk.state === state && hasCopyOn(disk, node.name));
   const images = (state) => inState(state).map((disk) => disk.image);
   const unplaceable = own.filter((vm) => vm.phase === "unplaceable");
-  const withoutHa = names((vm) => !vm.ha && !vm.template && !waitsForNode(vm));
+  const withoutHa = names(needsRelease);
   return {
     tone: "danger",
-    title: `Node ${node.name} ${words2}`,
+    title,
     details: [
       reported.find((it) => it.kind === "node-unconfirmed")?.text ?? advice,
       ...has("quorum-at-risk") ? ["If one more voter fails, the quorum is lost and all HA VMs stop or pause."] : [],
@@ -4421,16 +4466,16 @@ function findings(known) {
 
 // src/screens/overview/losses.tsx
 import { ShieldQuestionMark } from "./lib-lucide-04e4c0bf.js";
-import { jsx as jsx41, jsxs as jsxs37 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx42, jsxs as jsxs38 } from "./lib-preact-3d10af82.js";
 function Verdict2({ loss }) {
-  if (!loss.quorum) return /* @__PURE__ */ jsx41(Badge, { tone: "danger", children: "Quorum is lost" });
+  if (!loss.quorum) return /* @__PURE__ */ jsx42(Badge, { tone: "danger", children: "Would lose the quorum" });
   const down = loss.unplaceable.length + loss.wait.length;
   if (down > 0)
-    return /* @__PURE__ */ jsxs37(Badge, { tone: loss.unplaceable.length > 0 ? "danger" : "warn", children: [
+    return /* @__PURE__ */ jsxs38(Badge, { tone: loss.unplaceable.length > 0 ? "danger" : "warn", children: [
       plural(down, "VM stays", "VMs stay"),
       " down"
     ] });
-  return /* @__PURE__ */ jsx41(Badge, { tone: "ok", children: loss.restart.length > 0 ? "All VMs recover" : "No VM is affected" });
+  return /* @__PURE__ */ jsx42(Badge, { tone: "ok", children: loss.restart.length > 0 ? "All VMs recover" : "No VM is affected" });
 }
 function Loss2({ loss }) {
   const groups = [
@@ -4438,21 +4483,21 @@ function Loss2({ loss }) {
     ["No other node can take", loss.unplaceable],
     ["Not covered by HA", loss.wait]
   ];
-  return /* @__PURE__ */ jsx41("li", { children: /* @__PURE__ */ jsxs37("div", { class: "grow", children: [
-    /* @__PURE__ */ jsxs37("div", { class: "row spread", children: [
-      /* @__PURE__ */ jsx41("a", { class: "name", href: url`/nodes/${loss.node}`, children: loss.node }),
-      /* @__PURE__ */ jsx41(Verdict2, { loss })
+  return /* @__PURE__ */ jsx42("li", { children: /* @__PURE__ */ jsxs38("div", { class: "grow", children: [
+    /* @__PURE__ */ jsxs38("div", { class: "row spread", children: [
+      /* @__PURE__ */ jsx42("a", { class: "name", href: url`/nodes/${loss.node}`, children: loss.node }),
+      /* @__PURE__ */ jsx42(Verdict2, { loss })
     ] }),
-    /* @__PURE__ */ jsxs37("p", { class: "hint", children: [
+    /* @__PURE__ */ jsxs38("p", { class: "hint", children: [
       loss.voters_left,
       " of ",
       plural(loss.voters, "voter"),
-      " left",
-      !loss.quorum && ": nothing can be changed or recovered"
+      " would be left",
+      !loss.quorum && ": nothing could be changed or recovered"
     ] }),
     groups.map(
-      ([label, vms2]) => vms2.length > 0 && /* @__PURE__ */ jsxs37("p", { class: "small-text", children: [
-        /* @__PURE__ */ jsxs37("span", { class: "muted", children: [
+      ([label, vms2]) => vms2.length > 0 && /* @__PURE__ */ jsxs38("p", { class: "small-text", children: [
+        /* @__PURE__ */ jsxs38("span", { class: "muted", children: [
           label,
           ":"
         ] }),
@@ -4464,19 +4509,19 @@ function Loss2({ loss }) {
 }
 function Losses() {
   const resource = useResource("/ha/losses");
-  return /* @__PURE__ */ jsx41(
+  return /* @__PURE__ */ jsx42(
     Card,
     {
       title: "If a node fails",
       flush: true,
-      actions: /* @__PURE__ */ jsx41(Button, { small: true, href: "/ha/simulate", children: "Simulate" }),
-      children: /* @__PURE__ */ jsx41(Loaded, { from: resource, children: ({ quorum, losses }) => quorum ? /* @__PURE__ */ jsx41("ul", { class: "list", children: losses.map((loss) => /* @__PURE__ */ jsx41(Loss2, { loss }, loss.node)) }) : /* @__PURE__ */ jsx41(Empty, { icon: ShieldQuestionMark, title: "No forecast without a quorum", children: "HA recovers nothing until most voters are back." }) })
+      actions: /* @__PURE__ */ jsx42(Button, { small: true, href: "/ha/simulate", children: "Simulate" }),
+      children: /* @__PURE__ */ jsx42(Loaded, { from: resource, children: ({ quorum, losses }) => quorum ? /* @__PURE__ */ jsx42("ul", { class: "list", children: losses.map((loss) => /* @__PURE__ */ jsx42(Loss2, { loss }, loss.node)) }) : /* @__PURE__ */ jsx42(Empty, { icon: ShieldQuestionMark, title: "No forecast without a quorum", children: "HA recovers nothing until most voters are back." }) })
     }
   );
 }
 
 // src/screens/ha/status.tsx
-import { Fragment as Fragment30, jsx as jsx42, jsxs as jsxs38 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment30, jsx as jsx43, jsxs as jsxs39 } from "./lib-preact-3d10af82.js";
 var problemsOf = (node) => [
   ...node.pools_lost.map((pool) => `Pool ${pool} is lost`),
   ...node.uplinks_down.map((network) => `No link on ${network}`),
@@ -4486,15 +4531,15 @@ var problemsOf = (node) => [
 var NODES = [
   {
     title: "Node",
-    cell: ({ name }) => /* @__PURE__ */ jsx42("a", { class: "name", href: url`/nodes/${name}`, children: name })
+    cell: ({ name }) => /* @__PURE__ */ jsx43("a", { class: "name", href: url`/nodes/${name}`, children: name })
   },
-  { title: "State", cell: (node) => /* @__PURE__ */ jsx42(Status, { state: node.state }) },
+  { title: "State", cell: (node) => /* @__PURE__ */ jsx43(Status, { state: node.state }) },
   {
     title: "Protection",
     wrap: true,
-    cell: (node) => /* @__PURE__ */ jsxs38("span", { class: "row wrap", children: [
+    cell: (node) => /* @__PURE__ */ jsxs39("span", { class: "row wrap", children: [
       capitalize(node.protection),
-      problemsOf(node).map((problem) => /* @__PURE__ */ jsx42(Badge, { tone: "warn", children: problem }, problem))
+      problemsOf(node).map((problem) => /* @__PURE__ */ jsx43(Badge, { tone: "warn", children: problem }, problem))
     ] })
   },
   {
@@ -4508,52 +4553,52 @@ var VMS = [
   {
     title: "VM",
     sort: (it) => it.vm,
-    cell: (it) => /* @__PURE__ */ jsxs38("span", { class: "row", children: [
-      /* @__PURE__ */ jsx42("a", { class: "name", href: url`/vms/${it.vm}`, children: it.vm }),
-      it.ignored_by && /* @__PURE__ */ jsx42(Badge, { tone: "warn", children: "Ignored by HA" })
+    cell: (it) => /* @__PURE__ */ jsxs39("span", { class: "row", children: [
+      /* @__PURE__ */ jsx43("a", { class: "name", href: url`/vms/${it.vm}`, children: it.vm }),
+      it.ignored_by && /* @__PURE__ */ jsx43(Badge, { tone: "warn", children: "Ignored by HA" })
     ] })
   },
-  { title: "State", sort: (it) => it.state, cell: (it) => /* @__PURE__ */ jsx42(Status, { state: it.state }) },
+  { title: "State", sort: (it) => it.state, cell: (it) => /* @__PURE__ */ jsx43(Status, { state: it.state }) },
   { title: "Requested", wideOnly: true, cell: (it) => capitalize(it.requested) },
   { title: "Node", sort: (it) => it.node, cell: (it) => it.node || "\u2013" },
   {
     title: "Reason",
     wideOnly: true,
     width: "45%",
-    cell: (it) => /* @__PURE__ */ jsx42("div", { class: "muted truncate", style: { maxWidth: "34vw" }, title: it.reason, children: /* @__PURE__ */ jsx42(Prose, { text: capitalize(it.reason) }) })
+    cell: (it) => /* @__PURE__ */ jsx43("div", { class: "muted truncate", style: { maxWidth: "34vw" }, title: it.reason, children: /* @__PURE__ */ jsx43(Prose, { text: capitalize(it.reason) }) })
   }
 ];
 var MOST_PENDING = 20;
 function HaSummary({ ha }) {
   const [nodes, vms2] = [useNodes().data?.nodes, useVms().data?.vms];
   if (!ha.quorum) {
-    return /* @__PURE__ */ jsx42(Card, { children: /* @__PURE__ */ jsx42(Empty, { icon: ShieldOff2, tone: "danger", title: "HA does nothing without a quorum", children: "No VM fails over, and HA VMs stop or pause, until most voters are back." }) });
+    return /* @__PURE__ */ jsx43(Card, { children: /* @__PURE__ */ jsx43(Empty, { icon: ShieldOff2, tone: "danger", title: "HA does nothing without a quorum", children: "No VM fails over, and HA VMs stop or pause, until most voters are back." }) });
   }
   const found = findings({ nodes, vms: vms2, ha: { ...ha, disarmed: "" } });
-  return /* @__PURE__ */ jsxs38(Fragment30, { children: [
-    found.length > 0 && /* @__PURE__ */ jsx42(Card, { title: "Needs attention", flush: true, children: /* @__PURE__ */ jsx42(Findings, { found }) }),
-    ha.pending.length > 0 && /* @__PURE__ */ jsx42(Card, { title: "In progress or waiting", flush: true, children: /* @__PURE__ */ jsxs38("ul", { class: "list", children: [
-      ha.pending.slice(0, MOST_PENDING).map(({ vm, why, excluded }) => /* @__PURE__ */ jsx42("li", { children: /* @__PURE__ */ jsxs38("div", { class: "grow", children: [
-        /* @__PURE__ */ jsx42("a", { class: "name", href: url`/vms/${vm}`, children: vm }),
-        /* @__PURE__ */ jsx42("p", { class: "small-text", children: /* @__PURE__ */ jsx42(Prose, { text: capitalize(why) }) }),
-        excluded.map(({ node, why: why2 }) => /* @__PURE__ */ jsxs38("p", { class: "hint", children: [
+  return /* @__PURE__ */ jsxs39(Fragment30, { children: [
+    found.length > 0 && /* @__PURE__ */ jsx43(Card, { title: "Needs attention", flush: true, children: /* @__PURE__ */ jsx43(Findings, { found }) }),
+    ha.pending.length > 0 && /* @__PURE__ */ jsx43(Card, { title: "In progress or waiting", flush: true, children: /* @__PURE__ */ jsxs39("ul", { class: "list", children: [
+      ha.pending.slice(0, MOST_PENDING).map(({ vm, why, excluded }) => /* @__PURE__ */ jsx43("li", { children: /* @__PURE__ */ jsxs39("div", { class: "grow", children: [
+        /* @__PURE__ */ jsx43("a", { class: "name", href: url`/vms/${vm}`, children: vm }),
+        /* @__PURE__ */ jsx43("p", { class: "small-text", children: /* @__PURE__ */ jsx43(Prose, { text: capitalize(why) }) }),
+        excluded.map(({ node, why: why2 }) => /* @__PURE__ */ jsxs39("p", { class: "hint", children: [
           "Not ",
           node,
           ": ",
-          /* @__PURE__ */ jsx42(Prose, { text: why2 })
+          /* @__PURE__ */ jsx43(Prose, { text: why2 })
         ] }, node))
       ] }) }, vm)),
-      ha.pending.length > MOST_PENDING && /* @__PURE__ */ jsxs38("li", { class: "hint", children: [
+      ha.pending.length > MOST_PENDING && /* @__PURE__ */ jsxs39("li", { class: "hint", children: [
         "And ",
         ha.pending.length - MOST_PENDING,
         " more"
       ] })
     ] }) }),
-    /* @__PURE__ */ jsxs38("div", { class: "split", children: [
-      /* @__PURE__ */ jsx42(Card, { title: "Nodes", description: ha.lease_ms > 0 && `Each holds a lease of ${duration(ha.lease_ms)}.`, flush: true, children: /* @__PURE__ */ jsx42(Table, { label: "Nodes", rows: ha.nodes, columns: NODES, rowKey: (node) => node.name }) }),
-      /* @__PURE__ */ jsx42(Losses, {})
+    /* @__PURE__ */ jsxs39("div", { class: "split", children: [
+      /* @__PURE__ */ jsx43(Card, { title: "Nodes", description: ha.lease_ms > 0 && `Each holds a lease of ${duration(ha.lease_ms)}.`, flush: true, children: /* @__PURE__ */ jsx43(Table, { label: "Nodes", rows: ha.nodes, columns: NODES, rowKey: (node) => node.name }) }),
+      /* @__PURE__ */ jsx43(Losses, {})
     ] }),
-    /* @__PURE__ */ jsx42(Card, { title: "Protected VMs", flush: true, children: /* @__PURE__ */ jsx42(
+    /* @__PURE__ */ jsx43(Card, { title: "Protected VMs", flush: true, children: /* @__PURE__ */ jsx43(
       Table,
       {
         label: "Protected VMs",
@@ -4562,14 +4607,14 @@ function HaSummary({ ha }) {
         rowKey: (it) => it.vm,
         href: (it) => url`/vms/${it.vm}`,
         sortBy: "VM",
-        empty: /* @__PURE__ */ jsx42(Empty, { icon: ShieldCheck3, title: "No VM is highly available", children: "Turn HA on for a VM, and it restarts on another node when its node fails." })
+        empty: /* @__PURE__ */ jsx43(Empty, { icon: ShieldCheck3, title: "No VM is highly available", children: "Turn HA on for a VM, and it restarts on another node when its node fails." })
       }
     ) })
   ] });
 }
 
 // src/screens/ha/page.tsx
-import { Fragment as Fragment31, jsx as jsx43, jsxs as jsxs39 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment31, jsx as jsx44, jsxs as jsxs40 } from "./lib-preact-3d10af82.js";
 var TABS2 = [
   { id: "", label: "Status", href: "/ha" },
   { id: "events", label: "Events", href: "/ha/events" },
@@ -4586,7 +4631,7 @@ var arming = (ha) => [
     description: "For planned work on the cluster's or the storage's network. Manual operations still work.",
     confirm: "The VMs of a failed node do not fail over until HA is armed again.",
     initial: { mode: "freeze" },
-    form: (form) => /* @__PURE__ */ jsx43(
+    form: (form) => /* @__PURE__ */ jsx44(
       SelectField,
       {
         label: "An HA VM that stops meanwhile",
@@ -4603,7 +4648,7 @@ var arming = (ha) => [
 ];
 function Disarmed({ ha }) {
   const waiting = ha.nodes.filter((node) => ["online", "maintenance"].includes(node.state) && !node.lifted);
-  return /* @__PURE__ */ jsxs39(Notice, { tone: "warn", title: waiting.length > 0 ? "HA is being disarmed" : "HA is disarmed", children: [
+  return /* @__PURE__ */ jsxs40(Notice, { tone: "warn", title: waiting.length > 0 ? "HA is being disarmed" : "HA is disarmed", children: [
     waiting.length > 0 ? `Do not begin the work yet: waiting for ${waiting.map((node) => node.name).join(", ")} to confirm.` : "Every online node has confirmed. No VM fails over until HA is armed again.",
     " ",
     "Disarmed by ",
@@ -4619,22 +4664,22 @@ function HaPage({ tab = "" }) {
   const resource = useHa();
   const ha = resource.data;
   const current = TABS2.some(({ id }) => id === tab) ? tab : "";
-  return /* @__PURE__ */ jsxs39(Fragment31, { children: [
-    /* @__PURE__ */ jsx43(
+  return /* @__PURE__ */ jsxs40(Fragment31, { children: [
+    /* @__PURE__ */ jsx44(
       PageHeader,
       {
         title: "High availability",
         description: "Restarts the VMs of a failed node elsewhere.",
-        badges: ha && (ha.quorum ? /* @__PURE__ */ jsx43(Status, { state: ha.disarmed ? "disarmed" : "armed" }) : /* @__PURE__ */ jsx43(Status, { state: "failed", label: "No quorum" })),
-        children: ha && /* @__PURE__ */ jsx43(ActionBar, { primary: true, actions: arming(ha) })
+        badges: ha && (ha.quorum ? /* @__PURE__ */ jsx44(Status, { state: ha.disarmed ? "disarmed" : "armed" }) : /* @__PURE__ */ jsx44(Status, { state: "failed", label: "No quorum" })),
+        children: ha && /* @__PURE__ */ jsx44(ActionBar, { primary: true, actions: arming(ha) })
       }
     ),
-    ha?.disarmed && /* @__PURE__ */ jsx43(Disarmed, { ha }),
-    /* @__PURE__ */ jsx43(Tabs, { current, tabs: TABS2 }),
-    current === "" && /* @__PURE__ */ jsx43(Loaded, { from: resource, children: (ha2) => /* @__PURE__ */ jsx43(HaSummary, { ha: ha2 }) }),
-    current === "events" && /* @__PURE__ */ jsx43(HaEvents, {}),
-    current === "rules" && /* @__PURE__ */ jsx43(Rules2, {}),
-    current === "simulate" && /* @__PURE__ */ jsx43(Simulation, {})
+    ha?.disarmed && /* @__PURE__ */ jsx44(Disarmed, { ha }),
+    /* @__PURE__ */ jsx44(Tabs, { current, tabs: TABS2 }),
+    current === "" && /* @__PURE__ */ jsx44(Loaded, { from: resource, children: (ha2) => /* @__PURE__ */ jsx44(HaSummary, { ha: ha2 }) }),
+    current === "events" && /* @__PURE__ */ jsx44(HaEvents, {}),
+    current === "rules" && /* @__PURE__ */ jsx44(Rules2, {}),
+    current === "simulate" && /* @__PURE__ */ jsx44(Simulation, {})
   ] });
 }
 
@@ -4645,32 +4690,32 @@ import { useEffect as useEffect14, useState as useState16 } from "./lib-preact-3
 // src/components/fold.tsx
 import { ChevronRight } from "./lib-lucide-04e4c0bf.js";
 import { useState as useState14 } from "./lib-preact-3d10af82.js";
-import { jsx as jsx44, jsxs as jsxs40 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx45, jsxs as jsxs41 } from "./lib-preact-3d10af82.js";
 function Fold({ summary, children }) {
   const [open2, setOpen] = useState14(false);
-  return /* @__PURE__ */ jsxs40("details", { class: "fold", onToggle: (event) => setOpen(event.currentTarget.open), children: [
-    /* @__PURE__ */ jsxs40("summary", { children: [
-      /* @__PURE__ */ jsx44(ChevronRight, {}),
+  return /* @__PURE__ */ jsxs41("details", { class: "fold", onToggle: (event) => setOpen(event.currentTarget.open), children: [
+    /* @__PURE__ */ jsxs41("summary", { children: [
+      /* @__PURE__ */ jsx45(ChevronRight, {}),
       summary
     ] }),
-    open2 && /* @__PURE__ */ jsx44("div", { class: "stack", children: children() })
+    open2 && /* @__PURE__ */ jsx45("div", { class: "stack", children: children() })
   ] });
 }
 
 // src/screens/history/rollback.tsx
 import { Undo2 as Undo23 } from "./lib-lucide-04e4c0bf.js";
 import { useEffect as useEffect13, useState as useState15 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment32, jsx as jsx45, jsxs as jsxs41 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment32, jsx as jsx46, jsxs as jsxs42 } from "./lib-preact-3d10af82.js";
 function Preview({ version, form }) {
   const [error, setError] = useState15();
   useEffect13(() => {
     api.get(listingOf(version.path)).then((list) => form.set({ present: documentIn(list, version.path) }), setError);
   }, []);
   const { present } = form.values;
-  if (!present) return error ? /* @__PURE__ */ jsx45(ErrorNotice, { error }) : /* @__PURE__ */ jsx45(Loading, {});
-  return /* @__PURE__ */ jsxs41(Fragment32, { children: [
-    present.revision === 0 && /* @__PURE__ */ jsx45(Notice, { children: "The file does not exist now. It is created again." }),
-    /* @__PURE__ */ jsx45(Diff, { before: present.text, after: fromBase64(version.content) })
+  if (!present) return error ? /* @__PURE__ */ jsx46(ErrorNotice, { error }) : /* @__PURE__ */ jsx46(Loading, {});
+  return /* @__PURE__ */ jsxs42(Fragment32, { children: [
+    present.revision === 0 && /* @__PURE__ */ jsx46(Notice, { children: "The file does not exist now. It is created again." }),
+    /* @__PURE__ */ jsx46(Diff, { before: present.text, after: fromBase64(version.content) })
   ] });
 }
 var ADMINS_ONLY = /^(access\/|nodes\/|ha\/rules\.toml$|(cluster|storage|networks)\.toml$)/;
@@ -4683,14 +4728,14 @@ var rollBack2 = (label, version, vm) => action({
   vm,
   wide: true,
   confirm: "This also undoes all later changes of the file. The rollback is recorded as a new revision.",
-  form: (form) => /* @__PURE__ */ jsx45(Preview, { version, form }),
+  form: (form) => /* @__PURE__ */ jsx46(Preview, { version, form }),
   valid: ({ present }) => !!present && (present.revision === 0 || present.text !== fromBase64(version.content)),
   command: () => clusterctl("config", "rollback", version.path, "--to", version.revision),
   run: ({ present }) => api.put(url`/documents/${version.path}`, { content: version.content }, { revision: present?.revision })
 });
 
 // src/screens/history/changes.tsx
-import { Fragment as Fragment33, jsx as jsx46, jsxs as jsxs42 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment33, jsx as jsx47, jsxs as jsxs43 } from "./lib-preact-3d10af82.js";
 var PAGE = 50;
 var READS_PER_PAGE = 10;
 var historyOf = (path, exact, limit, before, follow2 = false) => withQuery("/history", { prefix: path, exact, limit, before_revision: before, follow: follow2 });
@@ -4736,14 +4781,14 @@ function Details({ change: change3, latest, vm }) {
   const query2 = historyOf(renamed ? documentOf(vm) : path, true, 1, revision, renamed);
   const older = useResource(previous > 0 && query2);
   const before = older.data?.changes.find((it) => it.revision === previous);
-  const diff = /* @__PURE__ */ jsx46(Diff, { before: fromBase64(before?.content ?? ""), after: fromBase64(content ?? "") });
-  return /* @__PURE__ */ jsxs42(Fragment33, { children: [
-    previous === 0 ? diff : /* @__PURE__ */ jsx46(Loaded, { from: older, children: () => /* @__PURE__ */ jsxs42(Fragment33, { children: [
-      !before && /* @__PURE__ */ jsx46(Notice, { children: "The version before this one is no longer kept, so the whole file is shown." }),
+  const diff = /* @__PURE__ */ jsx47(Diff, { before: fromBase64(before?.content ?? ""), after: fromBase64(content ?? "") });
+  return /* @__PURE__ */ jsxs43(Fragment33, { children: [
+    previous === 0 ? diff : /* @__PURE__ */ jsx47(Loaded, { from: older, children: () => /* @__PURE__ */ jsxs43(Fragment33, { children: [
+      !before && /* @__PURE__ */ jsx47(Notice, { children: "The version before this one is no longer kept, so the whole file is shown." }),
       diff
     ] }) }),
-    /* @__PURE__ */ jsxs42("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsxs42("span", { class: "grow hint", children: [
+    /* @__PURE__ */ jsxs43("div", { class: "row wrap", children: [
+      /* @__PURE__ */ jsxs43("span", { class: "grow hint", children: [
         "Revision ",
         revision,
         " by ",
@@ -4751,8 +4796,8 @@ function Details({ change: change3, latest, vm }) {
         ", ",
         dateTime(change3.at_ms)
       ] }),
-      content !== void 0 && !latest && !renamed && /* @__PURE__ */ jsx46(ActionButton, { small: true, action: rollBack2("Roll back to this version", { path, revision, content }, vm) }),
-      before?.content !== void 0 && latest && !renamed && /* @__PURE__ */ jsx46(
+      content !== void 0 && !latest && !renamed && /* @__PURE__ */ jsx47(ActionButton, { small: true, action: rollBack2("Roll back to this version", { path, revision, content }, vm) }),
+      before?.content !== void 0 && latest && !renamed && /* @__PURE__ */ jsx47(
         ActionButton,
         {
           small: true,
@@ -4763,34 +4808,34 @@ function Details({ change: change3, latest, vm }) {
   ] });
 }
 function Verb({ change: change3 }) {
-  if (change3.content === void 0) return /* @__PURE__ */ jsx46(Badge, { tone: "danger", children: "Removed" });
-  return change3.previous_revision === 0 ? /* @__PURE__ */ jsx46(Badge, { tone: "ok", children: "Created" }) : /* @__PURE__ */ jsx46(Badge, { tone: "info", children: "Changed" });
+  if (change3.content === void 0) return /* @__PURE__ */ jsx47(Badge, { tone: "danger", children: "Removed" });
+  return change3.previous_revision === 0 ? /* @__PURE__ */ jsx47(Badge, { tone: "ok", children: "Created" }) : /* @__PURE__ */ jsx47(Badge, { tone: "info", children: "Changed" });
 }
 function Changes({ path, exact = false, vm }) {
   const [pages, setPages] = useState16(1);
   const follow2 = vm !== void 0 && path === documentOf(vm);
   const resource = useChanges(path, exact, follow2, pages);
-  return /* @__PURE__ */ jsx46(Card, { flush: true, children: /* @__PURE__ */ jsx46(Loaded, { from: resource, children: ({ changes: changes2, more, compacted }) => /* @__PURE__ */ jsxs42(Fragment33, { children: [
-    changes2.length === 0 && /* @__PURE__ */ jsx46(Empty, { icon: History, title: more ? "No recent changes" : "No changes", children: path && `No change of ${path} is recorded.` }),
-    changes2.map((change3) => /* @__PURE__ */ jsx46(
+  return /* @__PURE__ */ jsx47(Card, { flush: true, children: /* @__PURE__ */ jsx47(Loaded, { from: resource, children: ({ changes: changes2, more, compacted }) => /* @__PURE__ */ jsxs43(Fragment33, { children: [
+    changes2.length === 0 && /* @__PURE__ */ jsx47(Empty, { icon: History, title: more ? "No recent changes" : "No changes", children: path && `No change of ${path} is recorded.` }),
+    changes2.map((change3) => /* @__PURE__ */ jsx47(
       Fold,
       {
-        summary: /* @__PURE__ */ jsxs42(Fragment33, { children: [
-          /* @__PURE__ */ jsx46(Verb, { change: change3 }),
-          /* @__PURE__ */ jsx46("span", { class: "grow name", children: change3.path }),
-          /* @__PURE__ */ jsx46("span", { class: "fold-cell truncate wide-only", children: change3.author }),
-          /* @__PURE__ */ jsxs42("span", { class: "fold-cell short muted number wide-only", children: [
+        summary: /* @__PURE__ */ jsxs43(Fragment33, { children: [
+          /* @__PURE__ */ jsx47(Verb, { change: change3 }),
+          /* @__PURE__ */ jsx47("span", { class: "grow name", children: change3.path }),
+          /* @__PURE__ */ jsx47("span", { class: "fold-cell truncate wide-only", children: change3.author }),
+          /* @__PURE__ */ jsxs43("span", { class: "fold-cell short muted number wide-only", children: [
             "rev. ",
             change3.revision
           ] }),
-          /* @__PURE__ */ jsx46("span", { class: "fold-cell short muted", children: /* @__PURE__ */ jsx46(Time, { unixMs: change3.at_ms }) })
+          /* @__PURE__ */ jsx47("span", { class: "fold-cell short muted", children: /* @__PURE__ */ jsx47(Time, { unixMs: change3.at_ms }) })
         ] }),
-        children: () => /* @__PURE__ */ jsx46(Details, { change: change3, latest: changes2.find((it) => it.path === change3.path) === change3, vm })
+        children: () => /* @__PURE__ */ jsx47(Details, { change: change3, latest: changes2.find((it) => it.path === change3.path) === change3, vm })
       },
       url`${change3.path}@${change3.revision}`
     )),
-    more && /* @__PURE__ */ jsx46("div", { class: "card-foot", children: /* @__PURE__ */ jsx46(Button, { small: true, onClick: () => setPages(pages + 1), children: "Show older changes" }) }),
-    !more && compacted > 1 && /* @__PURE__ */ jsxs42("p", { class: "card-foot hint", children: [
+    more && /* @__PURE__ */ jsx47("div", { class: "card-foot", children: /* @__PURE__ */ jsx47(Button, { small: true, onClick: () => setPages(pages + 1), children: "Show older changes" }) }),
+    !more && compacted > 1 && /* @__PURE__ */ jsxs43("p", { class: "card-foot hint", children: [
       "Changes before revision ",
       compacted,
       " may be missing."
@@ -4799,7 +4844,7 @@ function Changes({ path, exact = false, vm }) {
 }
 
 // src/screens/history/page.tsx
-import { Fragment as Fragment34, jsx as jsx47, jsxs as jsxs43 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment34, jsx as jsx48, jsxs as jsxs44 } from "./lib-preact-3d10af82.js";
 var PLACES = Object.entries({
   All: "",
   VMs: "vms/",
@@ -4813,19 +4858,19 @@ var PLACES = Object.entries({
 function HistoryPage() {
   const path = query("path");
   const setPath = (to) => setQuery("path", to);
-  return /* @__PURE__ */ jsxs43(Fragment34, { children: [
-    /* @__PURE__ */ jsx47(
+  return /* @__PURE__ */ jsxs44(Fragment34, { children: [
+    /* @__PURE__ */ jsx48(
       PageHeader,
       {
         title: "History",
         description: "Every change of the configuration. Open one to see its diff, or to roll it back."
       }
     ),
-    /* @__PURE__ */ jsxs43("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsx47(SearchBox, { label: "Path begins with", value: path, onChange: setPath }),
-      /* @__PURE__ */ jsx47(Segmented, { label: "Kind of file", options: PLACES, value: path, onChange: setPath })
+    /* @__PURE__ */ jsxs44("div", { class: "row wrap", children: [
+      /* @__PURE__ */ jsx48(SearchBox, { label: "Path begins with", value: path, onChange: setPath }),
+      /* @__PURE__ */ jsx48(Segmented, { label: "Kind of file", options: PLACES, value: path, onChange: setPath })
     ] }),
-    /* @__PURE__ */ jsx47(Changes, { path })
+    /* @__PURE__ */ jsx48(Changes, { path })
   ] });
 }
 
@@ -4834,7 +4879,7 @@ import { ArrowRightLeft as ArrowRightLeft2, Monitor } from "./lib-lucide-04e4c0b
 
 // src/screens/users/limit.tsx
 import { Users } from "./lib-lucide-04e4c0bf.js";
-import { jsx as jsx48 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx49 } from "./lib-preact-3d10af82.js";
 function limitToGrants(section, name, present) {
   const file = section === "pools" ? "storage" : "networks";
   const key2 = `${section}.${name}.grant_tags`;
@@ -4847,7 +4892,7 @@ function limitToGrants(section, name, present) {
     needs: "admin",
     description: "Operators of the whole cluster can always use it, and VMs keep what they have.",
     initial: { tags: present.join(", ") },
-    form: (form) => /* @__PURE__ */ jsx48(
+    form: (form) => /* @__PURE__ */ jsx49(
       TextField,
       {
         label: "Grant tags",
@@ -4863,12 +4908,12 @@ function limitToGrants(section, name, present) {
 
 // src/screens/networks/overlay.tsx
 import { Pencil as Pencil5, Plus as Plus7, Trash2 as Trash27 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment35, jsx as jsx49, jsxs as jsxs44 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment35, jsx as jsx50, jsxs as jsxs45 } from "./lib-preact-3d10af82.js";
 var isOverlay = (network) => network.kind === "overlay";
 function OverlayFields({ form }) {
-  return /* @__PURE__ */ jsxs44(Fragment35, { children: [
-    /* @__PURE__ */ jsxs44("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx49(
+  return /* @__PURE__ */ jsxs45(Fragment35, { children: [
+    /* @__PURE__ */ jsxs45("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx50(
         TextField,
         {
           label: "IPv4 subnet",
@@ -4877,12 +4922,12 @@ function OverlayFields({ form }) {
           ...form.bind("subnet")
         }
       ),
-      /* @__PURE__ */ jsx49(TextField, { label: "IPv6 subnet", placeholder: "None", hint: "Such as fd10::/64.", ...form.bind("subnet6") }),
-      /* @__PURE__ */ jsx49(TextField, { label: "DNS domain", placeholder: "NAME.internal", ...form.bind("domain") }),
-      /* @__PURE__ */ jsx49(NumberField, { label: "MTU", min: 576, max: 65520, placeholder: "Automatic", ...form.bind("mtu") })
+      /* @__PURE__ */ jsx50(TextField, { label: "IPv6 subnet", placeholder: "None", hint: "Such as fd10::/64.", ...form.bind("subnet6") }),
+      /* @__PURE__ */ jsx50(TextField, { label: "DNS domain", placeholder: "NAME.internal", ...form.bind("domain") }),
+      /* @__PURE__ */ jsx50(NumberField, { label: "MTU", min: 576, max: 65520, placeholder: "Automatic", ...form.bind("mtu") })
     ] }),
-    /* @__PURE__ */ jsx49(CheckField, { label: "Let VMs reach the outside through NAT", ...form.bind("nat") }),
-    /* @__PURE__ */ jsx49(
+    /* @__PURE__ */ jsx50(CheckField, { label: "Let VMs reach the outside through NAT", ...form.bind("nat") }),
+    /* @__PURE__ */ jsx50(
       CheckField,
       {
         label: "Let VMs reach the storage servers",
@@ -4890,7 +4935,7 @@ function OverlayFields({ form }) {
         ...form.bind("reach_storage")
       }
     ),
-    /* @__PURE__ */ jsx49(CheckField, { label: "Encrypt traffic between nodes", ...form.bind("encrypt") })
+    /* @__PURE__ */ jsx50(CheckField, { label: "Encrypt traffic between nodes", ...form.bind("encrypt") })
   ] });
 }
 function editOverlay(network) {
@@ -4905,7 +4950,7 @@ function editOverlay(network) {
     needs: "Networks.Update",
     when: isOverlay(network),
     initial: initial3,
-    form: (form) => /* @__PURE__ */ jsx49(OverlayFields, { form }),
+    form: (form) => /* @__PURE__ */ jsx50(OverlayFields, { form }),
     valid: (values) => changes2(values).length > 0,
     command: (values) => clusterctl(
       ["network", "set", name],
@@ -4925,11 +4970,11 @@ function addForward({ name }, nics) {
     when: vms2.length > 0,
     description: "The port leads to the VM on every node, wherever the VM runs.",
     initial: { protocol: "tcp", port: NaN, vm: vms2[0] ?? "", to_port: NaN },
-    form: (form) => /* @__PURE__ */ jsxs44("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx49(NumberField, { label: "Node port", required: true, min: 1, max: 65535, ...form.bind("port") }),
-      /* @__PURE__ */ jsx49(SelectField, { label: "Protocol", options: ["tcp", "udp"], ...form.bind("protocol") }),
-      /* @__PURE__ */ jsx49(SelectField, { label: "VM", options: vms2, ...form.bind("vm") }),
-      /* @__PURE__ */ jsx49(NumberField, { label: "VM port", min: 1, max: 65535, placeholder: "The same", ...form.bind("to_port") })
+    form: (form) => /* @__PURE__ */ jsxs45("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx50(NumberField, { label: "Node port", required: true, min: 1, max: 65535, ...form.bind("port") }),
+      /* @__PURE__ */ jsx50(SelectField, { label: "Protocol", options: ["tcp", "udp"], ...form.bind("protocol") }),
+      /* @__PURE__ */ jsx50(SelectField, { label: "VM", options: vms2, ...form.bind("vm") }),
+      /* @__PURE__ */ jsx50(NumberField, { label: "VM port", min: 1, max: 65535, placeholder: "The same", ...form.bind("to_port") })
     ] }),
     command: ({ protocol, port, vm, to_port }) => clusterctl(
       ["network", "forward", "add", name, port || "PORT", to_port ? `${vm}:${to_port}` : vm],
@@ -4950,14 +4995,14 @@ var removeForward = ({ name }, { protocol, port, vm }) => action({
 
 // src/screens/networks/page.tsx
 import { Network as NetworkIcon, Plus as Plus8, Trash2 as Trash28 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment36, jsx as jsx50, jsxs as jsxs45 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment36, jsx as jsx51, jsxs as jsxs46 } from "./lib-preact-3d10af82.js";
 function BridgeFields({ form }) {
   const nodes = useNodes().data?.nodes ?? [];
   const { uplink, uplinks } = form.values;
-  return /* @__PURE__ */ jsxs45(Fragment36, { children: [
-    /* @__PURE__ */ jsxs45("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx50(TextField, { label: "Bridge", required: true, hint: "Created on each node if it is missing.", ...form.bind("bridge") }),
-      /* @__PURE__ */ jsx50(
+  return /* @__PURE__ */ jsxs46(Fragment36, { children: [
+    /* @__PURE__ */ jsxs46("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx51(TextField, { label: "Bridge", required: true, hint: "Created on each node if it is missing.", ...form.bind("bridge") }),
+      /* @__PURE__ */ jsx51(
         TextField,
         {
           label: "Uplink",
@@ -4966,11 +5011,11 @@ function BridgeFields({ form }) {
           ...form.bind("uplink")
         }
       ),
-      /* @__PURE__ */ jsx50(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "Untagged", ...form.bind("vlan") }),
-      /* @__PURE__ */ jsx50(NumberField, { label: "MTU", min: 576, max: 65520, placeholder: "The bridge's", ...form.bind("mtu") })
+      /* @__PURE__ */ jsx51(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "Untagged", ...form.bind("vlan") }),
+      /* @__PURE__ */ jsx51(NumberField, { label: "MTU", min: 576, max: 65520, placeholder: "The bridge's", ...form.bind("mtu") })
     ] }),
-    /* @__PURE__ */ jsxs45(Advanced, { children: [
-      /* @__PURE__ */ jsx50(Fieldset, { label: "Uplinks that differ", children: /* @__PURE__ */ jsx50("div", { class: "grid triples", children: nodes.map(({ name }) => /* @__PURE__ */ jsx50(
+    /* @__PURE__ */ jsxs46(Advanced, { children: [
+      /* @__PURE__ */ jsx51(Fieldset, { label: "Uplinks that differ", children: /* @__PURE__ */ jsx51("div", { class: "grid triples", children: nodes.map(({ name }) => /* @__PURE__ */ jsx51(
         TextField,
         {
           label: `On ${name}`,
@@ -4980,7 +5025,7 @@ function BridgeFields({ form }) {
         },
         name
       )) }) }),
-      /* @__PURE__ */ jsx50(
+      /* @__PURE__ */ jsx51(
         CheckField,
         {
           label: "Create it even if a node lacks the uplink, or has addresses on it",
@@ -4997,10 +5042,10 @@ var KINDS5 = [
 ];
 function NetworkFields({ form }) {
   const taken = useNetworks().data?.networks.map((network) => network.name);
-  return /* @__PURE__ */ jsxs45(Fragment36, { children: [
-    /* @__PURE__ */ jsx50(NameField, { taken, ...form.bind("name") }),
-    /* @__PURE__ */ jsx50(SelectField, { label: "Kind", options: KINDS5, ...form.bind("kind") }),
-    form.values.kind === "overlay" ? /* @__PURE__ */ jsx50(OverlayFields, { form }) : /* @__PURE__ */ jsx50(BridgeFields, { form })
+  return /* @__PURE__ */ jsxs46(Fragment36, { children: [
+    /* @__PURE__ */ jsx51(NameField, { taken, ...form.bind("name") }),
+    /* @__PURE__ */ jsx51(SelectField, { label: "Kind", options: KINDS5, ...form.bind("kind") }),
+    form.values.kind === "overlay" ? /* @__PURE__ */ jsx51(OverlayFields, { form }) : /* @__PURE__ */ jsx51(BridgeFields, { form })
   ] });
 }
 var differing = (uplinks) => Object.entries(uplinks).filter(([, nic]) => nic);
@@ -5030,7 +5075,7 @@ var createNetwork = (preset = {}) => action({
     ...{ subnet: "", subnet6: "", domain: "", nat: true, reach_storage: false, encrypt: false },
     ...preset
   },
-  form: (form) => /* @__PURE__ */ jsx50(NetworkFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx51(NetworkFields, { form }),
   command: (values) => clusterctl(
     ["network", "create", values.name || "NAME"],
     values.kind === "overlay" ? overlayWords(values) : bridgeWords(values),
@@ -5053,30 +5098,30 @@ var COLUMNS7 = [
   {
     title: "Network",
     sort: (it) => it.name,
-    cell: (it) => /* @__PURE__ */ jsx50("a", { class: "name", href: url`/networks/${it.name}`, children: it.name })
+    cell: (it) => /* @__PURE__ */ jsx51("a", { class: "name", href: url`/networks/${it.name}`, children: it.name })
   },
   { title: "Kind", sort: (it) => it.kind, cell: (it) => isOverlay(it) ? "Overlay" : "Bridge" },
   {
     title: "Subnets or bridge",
     wrap: true,
-    cell: (it) => /* @__PURE__ */ jsx50("span", { class: "mono", children: [it.subnet, it.subnet6].filter(Boolean).join(", ") || it.bridge })
+    cell: (it) => /* @__PURE__ */ jsx51("span", { class: "mono", children: [it.subnet, it.subnet6].filter(Boolean).join(", ") || it.bridge })
   },
   {
     title: "Uplink",
     wrap: true,
     wideOnly: true,
-    cell: ({ uplink, uplinks }) => /* @__PURE__ */ jsxs45(Fragment36, { children: [
-      uplink ? /* @__PURE__ */ jsx50("span", { class: "mono", children: uplink }) : /* @__PURE__ */ jsx50("span", { class: "muted", children: "None" }),
-      /* @__PURE__ */ jsx50("div", { class: "hint", children: Object.entries(uplinks).map(([node, nic]) => `${nic || "none"} on ${node}`).join(", ") })
+    cell: ({ uplink, uplinks }) => /* @__PURE__ */ jsxs46(Fragment36, { children: [
+      uplink ? /* @__PURE__ */ jsx51("span", { class: "mono", children: uplink }) : /* @__PURE__ */ jsx51("span", { class: "muted", children: "None" }),
+      /* @__PURE__ */ jsx51("div", { class: "hint", children: Object.entries(uplinks).map(([node, nic]) => `${nic || "none"} on ${node}`).join(", ") })
     ] })
   },
   {
     title: "VLAN",
     wideOnly: true,
     sort: (it) => it.vlan ?? 0,
-    cell: (it) => it.vlan ?? /* @__PURE__ */ jsx50("span", { class: "muted", children: "Untagged" })
+    cell: (it) => it.vlan ?? /* @__PURE__ */ jsx51("span", { class: "muted", children: "Untagged" })
   },
-  { title: "MTU", wideOnly: true, cell: (it) => it.mtu ?? /* @__PURE__ */ jsx50("span", { class: "muted", children: "The bridge's" }) },
+  { title: "MTU", wideOnly: true, cell: (it) => it.mtu ?? /* @__PURE__ */ jsx51("span", { class: "muted", children: "The bridge's" }) },
   actionColumn(
     (it) => it.name,
     (it) => [editOverlay(it), editNetworks(), deleteNetwork(it)]
@@ -5084,9 +5129,9 @@ var COLUMNS7 = [
 ];
 function NetworkList() {
   const resource = useNetworks();
-  return /* @__PURE__ */ jsxs45(Fragment36, { children: [
-    /* @__PURE__ */ jsx50(PageHeader, { title: "Networks", description: "Overlays that span the cluster, and bridges to your own network.", children: /* @__PURE__ */ jsx50(ActionBar, { primary: true, actions: [createNetwork(), editNetworks()] }) }),
-    /* @__PURE__ */ jsx50(Card, { flush: true, children: /* @__PURE__ */ jsx50(Loaded, { from: resource, children: ({ networks }) => /* @__PURE__ */ jsx50(
+  return /* @__PURE__ */ jsxs46(Fragment36, { children: [
+    /* @__PURE__ */ jsx51(PageHeader, { title: "Networks", description: "Overlays that span the cluster, and bridges to your own network.", children: /* @__PURE__ */ jsx51(ActionBar, { primary: true, actions: [createNetwork(), editNetworks()] }) }),
+    /* @__PURE__ */ jsx51(Card, { flush: true, children: /* @__PURE__ */ jsx51(Loaded, { from: resource, children: ({ networks }) => /* @__PURE__ */ jsx51(
       Table,
       {
         label: "Networks",
@@ -5095,16 +5140,16 @@ function NetworkList() {
         rowKey: (it) => it.name,
         href: (it) => url`/networks/${it.name}`,
         sortBy: "Network",
-        empty: /* @__PURE__ */ jsx50(Empty, { icon: NetworkIcon, title: "No networks yet", children: "A VM needs a network to reach anything outside itself." })
+        empty: /* @__PURE__ */ jsx51(Empty, { icon: NetworkIcon, title: "No networks yet", children: "A VM needs a network to reach anything outside itself." })
       }
     ) }) })
   ] });
 }
 
 // src/screens/networks/network.tsx
-import { Fragment as Fragment37, jsx as jsx51, jsxs as jsxs46 } from "./lib-preact-3d10af82.js";
-var vmLink2 = ({ vm }) => /* @__PURE__ */ jsx51("a", { class: "name", href: url`/vms/${vm}`, children: vm });
-var mono = (text2) => /* @__PURE__ */ jsx51("span", { class: "mono", children: text2 || "\u2013" });
+import { Fragment as Fragment37, jsx as jsx52, jsxs as jsxs47 } from "./lib-preact-3d10af82.js";
+var vmLink2 = ({ vm }) => /* @__PURE__ */ jsx52("a", { class: "name", href: url`/vms/${vm}`, children: vm });
+var mono = (text2) => /* @__PURE__ */ jsx52("span", { class: "mono", children: text2 || "\u2013" });
 var NIC_COLUMNS = [
   { title: "VM", sort: (it) => it.vm, cell: vmLink2 },
   { title: "NIC", wideOnly: true, cell: (it) => it.nic },
@@ -5120,7 +5165,7 @@ function Forwards({ network, nics }) {
     { title: "VM port", cell: (it) => it.to_port },
     actionColumn(key2, (it) => [removeForward(network, it)])
   ];
-  return /* @__PURE__ */ jsx51(Card, { title: "Port forwards", actions: /* @__PURE__ */ jsx51(ActionBar, { actions: [addForward(network, nics)] }), flush: true, children: /* @__PURE__ */ jsx51(
+  return /* @__PURE__ */ jsx52(Card, { title: "Port forwards", actions: /* @__PURE__ */ jsx52(ActionBar, { actions: [addForward(network, nics)] }), flush: true, children: /* @__PURE__ */ jsx52(
     Table,
     {
       label: "Port forwards",
@@ -5128,15 +5173,15 @@ function Forwards({ network, nics }) {
       columns: columns5,
       rowKey: key2,
       sortBy: "Node port",
-      empty: /* @__PURE__ */ jsx51(Empty, { icon: ArrowRightLeft2, title: "No port is forwarded" })
+      empty: /* @__PURE__ */ jsx52(Empty, { icon: ArrowRightLeft2, title: "No port is forwarded" })
     }
   ) });
 }
 function Details2({ network, nics }) {
   const overlay = isOverlay(network);
   const both = (...values) => values.filter(Boolean).join(", ");
-  return /* @__PURE__ */ jsxs46(Fragment37, { children: [
-    /* @__PURE__ */ jsx51(Card, { title: "Settings", children: /* @__PURE__ */ jsx51(
+  return /* @__PURE__ */ jsxs47(Fragment37, { children: [
+    /* @__PURE__ */ jsx52(Card, { title: "Settings", children: /* @__PURE__ */ jsx52(
       Facts,
       {
         items: [
@@ -5156,8 +5201,8 @@ function Details2({ network, nics }) {
         ]
       }
     ) }),
-    overlay && /* @__PURE__ */ jsx51(Forwards, { network, nics }),
-    /* @__PURE__ */ jsx51(Card, { title: "NICs", flush: true, children: /* @__PURE__ */ jsx51(
+    overlay && /* @__PURE__ */ jsx52(Forwards, { network, nics }),
+    /* @__PURE__ */ jsx52(Card, { title: "NICs", flush: true, children: /* @__PURE__ */ jsx52(
       Table,
       {
         label: "NICs",
@@ -5165,7 +5210,7 @@ function Details2({ network, nics }) {
         columns: overlay ? NIC_COLUMNS : NIC_COLUMNS.slice(0, 3),
         rowKey: (it) => `${it.vm}/${it.nic}`,
         sortBy: "VM",
-        empty: /* @__PURE__ */ jsx51(Empty, { icon: Monitor, title: "No VM uses this network" })
+        empty: /* @__PURE__ */ jsx52(Empty, { icon: Monitor, title: "No VM uses this network" })
       }
     ) })
   ] });
@@ -5173,14 +5218,14 @@ function Details2({ network, nics }) {
 function NetworkPage({ name }) {
   const resource = useResource(url`/networks/${name}`);
   const network = resource.data?.network;
-  return /* @__PURE__ */ jsxs46(Fragment37, { children: [
-    /* @__PURE__ */ jsx51(PageHeader, { title: name, back: { label: "Networks", href: "/networks" }, children: network && /* @__PURE__ */ jsx51(
+  return /* @__PURE__ */ jsxs47(Fragment37, { children: [
+    /* @__PURE__ */ jsx52(PageHeader, { title: name, back: { label: "Networks", href: "/networks" }, children: network && /* @__PURE__ */ jsx52(
       ActionBar,
       {
         actions: [editOverlay(network), editNetworks(), limitToGrants("networks", name, network.grant_tags)]
       }
     ) }),
-    /* @__PURE__ */ jsx51(Loaded, { from: resource, children: ({ nics }) => network && /* @__PURE__ */ jsx51(Details2, { network, nics }) })
+    /* @__PURE__ */ jsx52(Loaded, { from: resource, children: ({ nics }) => network && /* @__PURE__ */ jsx52(Details2, { network, nics }) })
   ] });
 }
 
@@ -5189,18 +5234,18 @@ import { Server, ShieldCheck as ShieldCheck4, Vote } from "./lib-lucide-04e4c0bf
 
 // src/screens/nodes/shutdown.tsx
 import { Power as Power2 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment38, jsx as jsx52, jsxs as jsxs47 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment38, jsx as jsx53, jsxs as jsxs48 } from "./lib-preact-3d10af82.js";
 var LIMITS_MS = { "2min": 12e4, "5min": 3e5, "15min": 9e5 };
 function Steps() {
   const plan = useResource("/cluster/shutdown").data;
   if (!plan) return null;
-  return /* @__PURE__ */ jsxs47("ol", { class: "steps", children: [
-    plan.stages.map(({ vms: vms2 }) => /* @__PURE__ */ jsxs47("li", { children: [
+  return /* @__PURE__ */ jsxs48("ol", { class: "steps", children: [
+    plan.stages.map(({ vms: vms2 }) => /* @__PURE__ */ jsxs48("li", { children: [
       "Shut down ",
       someOf(vms2, 6),
       "."
     ] }, vms2[0])),
-    /* @__PURE__ */ jsxs47("li", { children: [
+    /* @__PURE__ */ jsxs48("li", { children: [
       "Power off ",
       someOf(plan.nodes, 6),
       "."
@@ -5216,9 +5261,9 @@ var shutDownCluster = (cluster2) => action({
   confirm: "This cannot be cancelled, and you cannot switch the nodes on from here.",
   confirmName: cluster2,
   initial: { limit: "5min" },
-  form: (form) => /* @__PURE__ */ jsxs47(Fragment38, { children: [
-    /* @__PURE__ */ jsx52(Steps, {}),
-    /* @__PURE__ */ jsx52(
+  form: (form) => /* @__PURE__ */ jsxs48(Fragment38, { children: [
+    /* @__PURE__ */ jsx53(Steps, {}),
+    /* @__PURE__ */ jsx53(
       SelectField,
       {
         label: "Power off at the latest after",
@@ -5237,33 +5282,30 @@ var shutDownCluster = (cluster2) => action({
 });
 
 // src/screens/nodes/list.tsx
-import { Fragment as Fragment39, jsx as jsx53, jsxs as jsxs48 } from "./lib-preact-3d10af82.js";
-function NodeState({ node }) {
-  return /* @__PURE__ */ jsx53(Status, { state: node.draining && node.state === "online" ? "draining" : node.state });
-}
+import { Fragment as Fragment39, jsx as jsx54, jsxs as jsxs49 } from "./lib-preact-3d10af82.js";
 var COLUMNS8 = [
   {
     title: "Node",
     sort: (node) => node.name,
-    cell: (node) => /* @__PURE__ */ jsxs48("span", { class: "row", children: [
-      /* @__PURE__ */ jsx53("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
-      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx53(Badge, { children: "Leader" }),
-      node.troubles.length > 0 && /* @__PURE__ */ jsx53(Badge, { tone: "warn", title: node.troubles.join("; "), children: "Problem" })
+    cell: (node) => /* @__PURE__ */ jsxs49("span", { class: "row", children: [
+      /* @__PURE__ */ jsx54("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
+      /* @__PURE__ */ jsx54(LeaderBadge, { node }),
+      node.troubles.length > 0 && /* @__PURE__ */ jsx54(Badge, { tone: "warn", title: node.troubles.join("; "), children: "Problem" })
     ] })
   },
-  { title: "State", sort: (node) => node.state, cell: (node) => /* @__PURE__ */ jsx53(NodeState, { node }) },
-  { title: "Address", wideOnly: true, cell: (node) => /* @__PURE__ */ jsx53("span", { class: "mono", children: node.api_address }) },
+  { title: "State", sort: (node) => node.state, cell: (node) => /* @__PURE__ */ jsx54(NodeState, { node }) },
+  { title: "Address", wideOnly: true, cell: (node) => /* @__PURE__ */ jsx54("span", { class: "mono", children: node.api_address }) },
   {
     title: "CPU",
     width: "15%",
     wideOnly: true,
-    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx53(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
+    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx54(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
   },
   {
     title: "Memory",
     width: "22%",
     wideOnly: true,
-    cell: ({ name, usage, memory_bytes: total }) => usage ? /* @__PURE__ */ jsx53(
+    cell: ({ name, usage, memory_bytes: total }) => usage ? /* @__PURE__ */ jsx54(
       Meter,
       {
         label: `Memory of ${name}`,
@@ -5288,10 +5330,10 @@ function NodeList() {
   const nodes = resource.data?.nodes;
   const status2 = useResource("/cluster").data;
   const voters = status2?.members.filter(({ member }) => member?.voter).length ?? 0;
-  return /* @__PURE__ */ jsxs48(Fragment39, { children: [
-    /* @__PURE__ */ jsx53(PageHeader, { title: "Nodes", description: "The machines that run VMs and keep the configuration.", children: /* @__PURE__ */ jsx53(ActionBar, { primary: true, actions: [joinNode(), shutDownCluster(status2?.cluster_name ?? "")] }) }),
-    /* @__PURE__ */ jsxs48("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx53(
+  return /* @__PURE__ */ jsxs49(Fragment39, { children: [
+    /* @__PURE__ */ jsx54(PageHeader, { title: "Nodes", description: "The machines that run VMs and keep the configuration.", children: /* @__PURE__ */ jsx54(ActionBar, { primary: true, actions: [joinNode(), shutDownCluster(status2?.cluster_name ?? "")] }) }),
+    /* @__PURE__ */ jsxs49("div", { class: "grid small", children: [
+      /* @__PURE__ */ jsx54(
         Stat,
         {
           label: "Online",
@@ -5300,7 +5342,7 @@ function NodeList() {
           unit: nodes && `of ${nodes.length}`
         }
       ),
-      /* @__PURE__ */ jsx53(
+      /* @__PURE__ */ jsx54(
         Stat,
         {
           label: "Quorum",
@@ -5309,9 +5351,9 @@ function NodeList() {
           unit: status2 && `needs ${Math.floor(voters / 2) + 1} of ${voters}`
         }
       ),
-      /* @__PURE__ */ jsx53(Stat, { label: "Failures tolerated", icon: ShieldCheck4, value: status2?.quorum ? status2.failures_tolerated : "\u2013" })
+      /* @__PURE__ */ jsx54(Stat, { label: "Failures tolerated", icon: ShieldCheck4, value: status2?.quorum ? status2.failures_tolerated : "\u2013" })
     ] }),
-    /* @__PURE__ */ jsx53(Card, { flush: true, children: /* @__PURE__ */ jsx53(Loaded, { from: resource, children: ({ nodes: nodes2 }) => /* @__PURE__ */ jsx53(
+    /* @__PURE__ */ jsx54(Card, { flush: true, children: /* @__PURE__ */ jsx54(Loaded, { from: resource, children: ({ nodes: nodes2 }) => /* @__PURE__ */ jsx54(
       Table,
       {
         label: "Nodes",
@@ -5329,7 +5371,7 @@ function NodeList() {
 import { Cpu, MemoryStick, Monitor as Monitor2, PieChart } from "./lib-lucide-04e4c0bf.js";
 
 // src/components/usage.tsx
-import { useMemo as useMemo6 } from "./lib-preact-3d10af82.js";
+import { useMemo as useMemo7 } from "./lib-preact-3d10af82.js";
 
 // src/components/graph.tsx
 import { useEffect as useEffect15, useRef as useRef9, useState as useState17 } from "./lib-preact-3d10af82.js";
@@ -5356,7 +5398,7 @@ function color(token2) {
 }
 
 // src/components/graph.tsx
-import { jsx as jsx54, jsxs as jsxs49 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx55, jsxs as jsxs50 } from "./lib-preact-3d10af82.js";
 var HEIGHT = 160;
 var DAY_MS = 864e5;
 var TOKENS = ["--fill", "--info", "--fill-warn", "--danger"];
@@ -5434,28 +5476,28 @@ function Graph(props) {
       plot.setData([props.times, ...props.series.map(({ values }) => values)]);
   }, [plot, props.times, props.series]);
   const pointed = cursor === void 0 ? void 0 : props.times[cursor];
-  return /* @__PURE__ */ jsxs49("figure", { class: "graph", children: [
-    /* @__PURE__ */ jsxs49("figcaption", { children: [
-      /* @__PURE__ */ jsx54("strong", { class: "grow", children: props.title }),
+  return /* @__PURE__ */ jsxs50("figure", { class: "graph", children: [
+    /* @__PURE__ */ jsxs50("figcaption", { children: [
+      /* @__PURE__ */ jsx55("strong", { class: "grow", children: props.title }),
       props.series.map(({ label, values }, index) => {
         const value = values.at(cursor ?? -1);
-        return /* @__PURE__ */ jsxs49("span", { class: "number nowrap", children: [
-          /* @__PURE__ */ jsx54("span", { class: "swatch", style: { background: `var(${token(index)})` } }),
-          /* @__PURE__ */ jsx54("span", { class: "muted", children: label }),
+        return /* @__PURE__ */ jsxs50("span", { class: "number nowrap", children: [
+          /* @__PURE__ */ jsx55("span", { class: "swatch", style: { background: `var(${token(index)})` } }),
+          /* @__PURE__ */ jsx55("span", { class: "muted", children: label }),
           " ",
           typeof value === "number" ? props.format(value) : "\u2013"
         ] }, label);
       })
     ] }),
-    /* @__PURE__ */ jsxs49("div", { class: "graph-plot", title: pointed ? dateTime(pointed) : void 0, children: [
-      /* @__PURE__ */ jsx54("div", { ref: host }),
-      (failed || props.times.length < 2) && /* @__PURE__ */ jsx54("p", { class: "muted", children: failed ? "The graph could not be loaded. Reload the page." : "No samples yet" })
+    /* @__PURE__ */ jsxs50("div", { class: "graph-plot", title: pointed ? dateTime(pointed) : void 0, children: [
+      /* @__PURE__ */ jsx55("div", { ref: host }),
+      (failed || props.times.length < 2) && /* @__PURE__ */ jsx55("p", { class: "muted", children: failed ? "The graph could not be loaded. Reload the page." : "No samples yet" })
     ] })
   ] });
 }
 
 // src/components/usage.tsx
-import { jsx as jsx55, jsxs as jsxs50 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx56, jsxs as jsxs51 } from "./lib-preact-3d10af82.js";
 var RANGES = [
   { value: "", label: "Hour" },
   { value: "day", label: "Day" },
@@ -5463,22 +5505,24 @@ var RANGES = [
   { value: "month", label: "Month" },
   { value: "year", label: "Year" }
 ];
-function Graphs({ history: history2, cpus, memoryBytes }) {
-  const steps = useMemo6(
+function Graphs({ history: history2, cpus, memoryBytes, live }) {
+  const steps = useMemo7(
     () => history2.points.flatMap((point, index) => {
       const next = point.at_unix_s + history2.step_s;
-      const gap = (history2.points[index + 1]?.at_unix_s ?? next) > next;
-      return [{ at: point.at_unix_s, point }, ...gap ? [{ at: next }] : []];
+      const following = history2.points[index + 1];
+      const gap = following ? following.at_unix_s > next : !live && index > 0;
+      const at = following ? next : Math.max(next, Date.now() / 1e3);
+      return [{ at: point.at_unix_s, point }, ...gap ? [{ at }] : []];
     }),
-    [history2]
+    [history2, live]
   );
   const times = steps.map(({ at }) => 1e3 * at);
   const line = (label, key2, scale = 1) => ({
     label,
     values: steps.map(({ point }) => point ? point[key2] * scale : null)
   });
-  return /* @__PURE__ */ jsxs50("div", { class: "grid graphs", children: [
-    /* @__PURE__ */ jsx55(
+  return /* @__PURE__ */ jsxs51("div", { class: "grid graphs", children: [
+    /* @__PURE__ */ jsx56(
       Graph,
       {
         title: "CPU",
@@ -5488,7 +5532,7 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
         max: 100
       }
     ),
-    /* @__PURE__ */ jsx55(
+    /* @__PURE__ */ jsx56(
       Graph,
       {
         title: "Memory",
@@ -5499,7 +5543,7 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
         binary: true
       }
     ),
-    /* @__PURE__ */ jsx55(
+    /* @__PURE__ */ jsx56(
       Graph,
       {
         title: "Disks",
@@ -5509,7 +5553,7 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
         binary: true
       }
     ),
-    /* @__PURE__ */ jsx55(
+    /* @__PURE__ */ jsx56(
       Graph,
       {
         title: "Network",
@@ -5521,20 +5565,20 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
     )
   ] });
 }
-function UsageGraphs({ path, ...size }) {
+function UsageGraphs({ path, ...subject }) {
   const range = RANGES.find(({ value }) => value === query("range"))?.value ?? "";
   const everyMs = range === "" || range === "day" ? 15e3 : 6e4;
   const history2 = useResource(`${path}?range=${range || "hour"}`, { everyMs });
-  return /* @__PURE__ */ jsx55(
+  return /* @__PURE__ */ jsx56(
     Card,
     {
       title: "Usage",
-      actions: /* @__PURE__ */ jsx55(Segmented, { label: "Period", options: RANGES, value: range, onChange: (to) => setQuery("range", to) }),
-      children: /* @__PURE__ */ jsx55(Loaded, { from: history2, children: (history3) => history3.points.length === 0 ? /* @__PURE__ */ jsxs50("p", { class: "muted", children: [
+      actions: /* @__PURE__ */ jsx56(Segmented, { label: "Period", options: RANGES, value: range, onChange: (to) => setQuery("range", to) }),
+      children: /* @__PURE__ */ jsx56(Loaded, { from: history2, children: (history3) => history3.points.length === 0 ? /* @__PURE__ */ jsxs51("p", { class: "muted", children: [
         "No usage was recorded in the last ",
         range || "hour",
         "."
-      ] }) : /* @__PURE__ */ jsx55(Graphs, { history: history3, ...size }) })
+      ] }) : /* @__PURE__ */ jsx56(Graphs, { history: history3, ...subject }) })
     }
   );
 }
@@ -5602,39 +5646,43 @@ var setArguments = (spec, edits) => changesOf(spec, edits).map(
 var unlessDefault = (value, usual, written) => value === usual && written !== usual ? void 0 : value;
 
 // src/screens/vms/parts.tsx
-import { Fragment as Fragment40, jsx as jsx56, jsxs as jsxs51 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment40, jsx as jsx57, jsxs as jsxs52 } from "./lib-preact-3d10af82.js";
 var CREATE_PAGE = "/vms/_new";
 var useVm = (name) => useResource(url`/vms/${name}`, { everyMs: USAGE_MS });
-var stateOf = (vm) => vm.template ? "template" : vm.isolated ? "isolated" : vm.paused && vm.phase === "started" ? "paused" : vm.phase;
+function stateOf(vm) {
+  if (vm.template) return "template";
+  if (vm.unconfirmed) return "unknown";
+  return vm.isolated ? "isolated" : vm.paused && vm.phase === "started" ? "paused" : vm.phase;
+}
 function VmStatus({ vm }) {
-  return /* @__PURE__ */ jsx56(Status, { state: stateOf(vm), tone: vm.phase === "relocating" ? "info" : void 0 });
+  return /* @__PURE__ */ jsx57(Status, { state: stateOf(vm), tone: stateOf(vm) === "relocating" ? "info" : void 0 });
 }
 function NodeLink({ node }) {
-  return node && can("viewer") ? /* @__PURE__ */ jsx56("a", { href: url`/nodes/${node}`, children: node }) : /* @__PURE__ */ jsx56(Fragment40, { children: node });
+  return node && can("viewer") ? /* @__PURE__ */ jsx57("a", { href: url`/nodes/${node}`, children: node }) : /* @__PURE__ */ jsx57(Fragment40, { children: node });
 }
 function MemoryMeter({ used, all }) {
-  return /* @__PURE__ */ jsx56("div", { class: "vm-memory", children: /* @__PURE__ */ jsx56(Meter, { label: "Memory", value: used, max: all, text: `${bytes(used)} of ${bytes(all)}` }) });
+  return /* @__PURE__ */ jsx57("div", { class: "vm-memory", children: /* @__PURE__ */ jsx57(Meter, { label: "Memory", value: used, max: all, text: `${bytes(used)} of ${bytes(all)}` }) });
 }
 function EventList({ events: events2 }) {
-  if (events2.length === 0) return /* @__PURE__ */ jsx56("p", { class: "vm-none", children: "Nothing has happened to this VM yet." });
-  return /* @__PURE__ */ jsx56("ul", { class: "list", children: events2.toReversed().map((event, index) => {
+  if (events2.length === 0) return /* @__PURE__ */ jsx57("p", { class: "vm-none", children: "Nothing has happened to this VM yet." });
+  return /* @__PURE__ */ jsx57("ul", { class: "list", children: events2.toReversed().map((event, index) => {
     const [, time, text2 = event] = /^(\d{4}-\S+Z) (.*)/s.exec(event) ?? [];
-    return /* @__PURE__ */ jsxs51("li", { class: "small-text", children: [
-      /* @__PURE__ */ jsx56("span", { class: "grow", children: /* @__PURE__ */ jsx56(Prose, { text: text2 }) }),
-      /* @__PURE__ */ jsx56("span", { class: "muted", children: time && /* @__PURE__ */ jsx56(Time, { unixMs: Date.parse(time) }) })
+    return /* @__PURE__ */ jsxs52("li", { class: "small-text", children: [
+      /* @__PURE__ */ jsx57("span", { class: "grow", children: /* @__PURE__ */ jsx57(Prose, { text: text2 }) }),
+      /* @__PURE__ */ jsx57("span", { class: "muted", children: time && /* @__PURE__ */ jsx57(Time, { unixMs: Date.parse(time) }) })
     ] }, index);
   }) });
 }
-var Columns = ({ children }) => /* @__PURE__ */ jsx56("div", { class: "grid vm-fields", children });
+var Columns = ({ children }) => /* @__PURE__ */ jsx57("div", { class: "grid vm-fields", children });
 function More({ label = "Advanced", children }) {
-  return /* @__PURE__ */ jsxs51("details", { class: "vm-more", children: [
-    /* @__PURE__ */ jsx56("summary", { children: label }),
-    /* @__PURE__ */ jsx56("div", { class: "stack", children })
+  return /* @__PURE__ */ jsxs52("details", { class: "vm-more", children: [
+    /* @__PURE__ */ jsx57("summary", { children: label }),
+    /* @__PURE__ */ jsx57("div", { class: "stack", children })
   ] });
 }
 function SizeField(props) {
   const wrong = props.value && !new RegExp(`^${SIZE_PATTERN}$`).test(props.value);
-  return /* @__PURE__ */ jsx56(TextField, { ...props, pattern: SIZE_PATTERN, error: wrong ? "Write a size such as 4GiB." : void 0 });
+  return /* @__PURE__ */ jsx57(TextField, { ...props, pattern: SIZE_PATTERN, error: wrong ? "Write a size such as 4GiB." : void 0 });
 }
 var poolOption = ({ name, kind, free_bytes }) => ({
   value: name,
@@ -5651,100 +5699,100 @@ var isRefusal = (error) => error instanceof ApiError && error.status >= 400 && e
 function useReport(value, report) {
   useEffect16(() => report(value), [value]);
 }
-var Lines = ({ lines }) => /* @__PURE__ */ jsx56(Fragment40, { children: lines.map(
-  (line) => line && /* @__PURE__ */ jsx56("p", { children: /* @__PURE__ */ jsx56(Prose, { text: line }) }, line)
+var Lines = ({ lines }) => /* @__PURE__ */ jsx57(Fragment40, { children: lines.map(
+  (line) => line && /* @__PURE__ */ jsx57("p", { children: /* @__PURE__ */ jsx57(Prose, { text: line }) }, line)
 ) });
 
 // src/screens/nodes/checks.tsx
 import { RefreshCw } from "./lib-lucide-04e4c0bf.js";
 import { useState as useState18 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment41, jsx as jsx57, jsxs as jsxs52 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment41, jsx as jsx58, jsxs as jsxs53 } from "./lib-preact-3d10af82.js";
 var titleOf = (check3) => ["kvm", "cpu"].includes(check3) ? check3.toUpperCase() : capitalize(check3);
 function Checks({ name }) {
   const [run, setRun] = useState18(0);
   const { answer, error } = useDryRun(
-    String(run),
+    !readOnly.value && String(run),
     (signal12) => api.post(url`/nodes/${name}/check`, {}, { signal: signal12 })
   );
-  return /* @__PURE__ */ jsxs52(Fragment41, { children: [
-    /* @__PURE__ */ jsx57(
+  return /* @__PURE__ */ jsxs53(Fragment41, { children: [
+    /* @__PURE__ */ jsx58(
       Card,
       {
         title: "Checks",
         description: "What VMs, migration and failover need of this node.",
         flush: true,
-        actions: /* @__PURE__ */ jsx57(Button, { small: true, icon: RefreshCw, busy: !answer && !error, onClick: () => setRun(run + 1), children: "Check again" }),
-        children: answer ? /* @__PURE__ */ jsx57("ul", { class: "list", children: answer.checks.map(({ name: name2, status: status2, found, remedy }) => /* @__PURE__ */ jsxs52("li", { children: [
-          /* @__PURE__ */ jsx57("span", { class: "status-slot", children: /* @__PURE__ */ jsx57(Status, { state: status2, label: status2 === "ok" ? "OK" : void 0 }) }),
-          /* @__PURE__ */ jsxs52("div", { class: "grow", children: [
-            /* @__PURE__ */ jsx57("strong", { children: titleOf(name2) }),
-            /* @__PURE__ */ jsx57("p", { class: "hint", children: /* @__PURE__ */ jsx57(Prose, { text: found }) }),
-            /* @__PURE__ */ jsx57("p", { class: "small-text", children: /* @__PURE__ */ jsx57(Prose, { text: capitalize(remedy) }) })
+        actions: !readOnly.value && /* @__PURE__ */ jsx58(Button, { small: true, icon: RefreshCw, busy: !answer && !error, onClick: () => setRun(run + 1), children: "Check again" }),
+        children: readOnly.value ? /* @__PURE__ */ jsx58(NoQuorum, { children: "Run the command below as root on the node." }) : answer ? /* @__PURE__ */ jsx58("ul", { class: "list", children: answer.checks.map(({ name: name2, status: status2, found, remedy }) => /* @__PURE__ */ jsxs53("li", { children: [
+          /* @__PURE__ */ jsx58("span", { class: "status-slot", children: /* @__PURE__ */ jsx58(Status, { state: status2, label: status2 === "ok" ? "OK" : void 0 }) }),
+          /* @__PURE__ */ jsxs53("div", { class: "grow", children: [
+            /* @__PURE__ */ jsx58("strong", { children: titleOf(name2) }),
+            /* @__PURE__ */ jsx58("p", { class: "hint", children: /* @__PURE__ */ jsx58(Prose, { text: found }) }),
+            /* @__PURE__ */ jsx58("p", { class: "small-text", children: /* @__PURE__ */ jsx58(Prose, { text: capitalize(remedy) }) })
           ] })
-        ] }, name2 + found)) }) : error ? /* @__PURE__ */ jsx57(Empty, { icon: TONE_ICONS.danger, tone: "danger", title: "The node could not be checked", children: messageOf(error) }) : /* @__PURE__ */ jsx57(Loading, {})
+        ] }, name2 + found)) }) : error ? /* @__PURE__ */ jsx58(Empty, { icon: TONE_ICONS.danger, tone: "danger", title: "The node could not be checked", children: messageOf(error) }) : /* @__PURE__ */ jsx58(Loading, {})
       }
     ),
-    /* @__PURE__ */ jsx57(Command, { text: clusterctl("node", "check", name) })
+    /* @__PURE__ */ jsx58(Command, { text: clusterctl("node", "check", name) })
   ] });
 }
 
 // src/screens/nodes/disks.tsx
 import { HardDrive } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment42, jsx as jsx58, jsxs as jsxs53 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment42, jsx as jsx59, jsxs as jsxs54 } from "./lib-preact-3d10af82.js";
 var TONES2 = { worn: "warn", failing: "danger", unknown: "neutral" };
 var isUnused = (disk) => !disk.usage && !disk.obstacle;
 var usageOf = (disk) => disk.mount_points.includes("/") ? "System" : isUnused(disk) ? "Unused" : disk.usage || "\u2013";
 var notesOf2 = ({ smart, obstacle: obstacle2 }) => capitalize([...smart?.findings ?? [], smart?.note, obstacle2].filter(Boolean).join("; ")) || "\u2013";
 var figure = (value, unit) => value === void 0 ? "\u2013" : `${value}${unit}`;
 var COLUMNS9 = [
-  { title: "Device", cell: (disk) => /* @__PURE__ */ jsx58("span", { class: "mono", children: disk.name }) },
-  { title: "ID", wideOnly: true, cell: (disk) => /* @__PURE__ */ jsx58("span", { class: "mono", children: disk.id || "\u2013" }) },
+  { title: "Device", cell: (disk) => /* @__PURE__ */ jsx59("span", { class: "mono", children: disk.name }) },
+  { title: "ID", wideOnly: true, cell: (disk) => /* @__PURE__ */ jsx59("span", { class: "mono", children: disk.id || "\u2013" }) },
   { title: "Model", wideOnly: true, cell: (disk) => disk.model || "\u2013" },
   { title: "Size", right: true, cell: (disk) => bytes(disk.size_bytes) },
   { title: "Use", wideOnly: true, cell: usageOf },
   {
     title: "Health",
-    cell: ({ smart }) => smart ? /* @__PURE__ */ jsx58(Status, { state: smart.health, tone: TONES2[smart.health], label: smart.health === "ok" ? "OK" : void 0 }) : "\u2013"
+    cell: ({ smart }) => smart ? /* @__PURE__ */ jsx59(Status, { state: smart.health, tone: TONES2[smart.health], label: smart.health === "ok" ? "OK" : void 0 }) : "\u2013"
   },
   { title: "Wear", right: true, wideOnly: true, cell: ({ smart }) => figure(smart?.wear_percent, "%") },
   { title: "Temperature", right: true, wideOnly: true, cell: ({ smart }) => figure(smart?.temperature_celsius, " \xB0C") },
-  { title: "Notes", wideOnly: true, wrap: true, cell: (disk) => /* @__PURE__ */ jsx58(Prose, { text: notesOf2(disk) }) }
+  { title: "Notes", wideOnly: true, wrap: true, cell: (disk) => /* @__PURE__ */ jsx59(Prose, { text: notesOf2(disk) }) }
 ];
 function Disks({ name }) {
   const resource = useResource(url`/node-disks?node=${name}`, { everyMs: 3e4 });
-  return /* @__PURE__ */ jsxs53(Fragment42, { children: [
-    /* @__PURE__ */ jsx58(Card, { flush: true, children: /* @__PURE__ */ jsx58(Loaded, { from: resource, children: ({ disks }) => /* @__PURE__ */ jsx58(
+  return /* @__PURE__ */ jsxs54(Fragment42, { children: [
+    /* @__PURE__ */ jsx59(Card, { flush: true, children: /* @__PURE__ */ jsx59(Loaded, { from: resource, children: ({ disks }) => /* @__PURE__ */ jsx59(
       Table,
       {
         label: `Disks of ${name}`,
         rows: disks,
         columns: COLUMNS9,
         rowKey: (disk) => disk.name,
-        empty: /* @__PURE__ */ jsx58(Empty, { icon: HardDrive, title: `No disk was found on ${name}` })
+        empty: /* @__PURE__ */ jsx59(Empty, { icon: HardDrive, title: `No disk was found on ${name}` })
       }
     ) }) }),
-    /* @__PURE__ */ jsx58(Command, { text: clusterctl("node", "disk", "list", name) })
+    /* @__PURE__ */ jsx59(Command, { text: clusterctl("node", "disk", "list", name) })
   ] });
 }
 
 // src/screens/nodes/links.tsx
-import { jsx as jsx59 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx60 } from "./lib-preact-3d10af82.js";
 var TONES3 = { up: "ok", down: "danger" };
 var COLUMNS10 = [
   { title: "Link", cell: (link) => link.name },
-  { title: "Address", cell: (link) => /* @__PURE__ */ jsx59("span", { class: "mono", children: link.address }) },
+  { title: "Address", cell: (link) => /* @__PURE__ */ jsx60("span", { class: "mono", children: link.address }) },
   { title: "Interface", wideOnly: true, cell: (link) => link.interface || "\u2013" },
-  { title: "State", cell: (link) => /* @__PURE__ */ jsx59(Status, { state: link.state, tone: TONES3[link.state] }) },
+  { title: "State", cell: (link) => /* @__PURE__ */ jsx60(Status, { state: link.state, tone: TONES3[link.state] }) },
   { title: "No answer from", wideOnly: true, cell: (link) => [...link.down, ...link.silent].join(", ") || "\u2013" },
   { title: "Replaces a link to", wideOnly: true, cell: (link) => link.carries.join(", ") || "\u2013" }
 ];
 function Links({ links }) {
-  return /* @__PURE__ */ jsx59(Card, { title: "Cluster links", flush: true, children: /* @__PURE__ */ jsx59(Table, { label: "Cluster links", rows: links, columns: COLUMNS10, rowKey: (link) => link.name }) });
+  return /* @__PURE__ */ jsx60(Card, { title: "Cluster links", flush: true, children: /* @__PURE__ */ jsx60(Table, { label: "Cluster links", rows: links, columns: COLUMNS10, rowKey: (link) => link.name }) });
 }
 
 // src/screens/nodes/network.tsx
 import { Check as Check4, Network, Pencil as Pencil6, Undo2 as Undo24 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment43, jsx as jsx60, jsxs as jsxs54 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment43, jsx as jsx61, jsxs as jsxs55 } from "./lib-preact-3d10af82.js";
 var POLL_MS = 2e3;
 var TRIAL = "The node is offline for a few seconds. The change is rolled back unless you confirm it within 2 minutes.";
 var command2 = (node, ...words2) => clusterctl("node", "network", words2, "--node", node);
@@ -5757,7 +5805,7 @@ var bridge = (network, port) => action({
   when: !isOpen(network) && !port.master && ["ethernet", "bond"].includes(port.kind),
   description: `The bridge takes over the addresses of ${port.name}. ${TRIAL}`,
   initial: { name: "br0" },
-  form: (form) => /* @__PURE__ */ jsx60(TextField, { label: "Bridge name", required: true, mono: true, ...form.bind("name") }),
+  form: (form) => /* @__PURE__ */ jsx61(TextField, { label: "Bridge name", required: true, mono: true, ...form.bind("name") }),
   command: ({ name }) => command2(network.node, "bridge", port.name, "--name", name),
   run: ({ name }) => api.post(url`/nodes/${network.node}/network/bridge`, { interface: port.name, name })
 });
@@ -5771,7 +5819,7 @@ var edit = (network) => action({
   description: TRIAL,
   wide: true,
   initial: { document: network.document },
-  form: (form) => /* @__PURE__ */ jsx60(TomlEditor, { label: "Network document", ...form.bind("document") }),
+  form: (form) => /* @__PURE__ */ jsx61(TomlEditor, { label: "Network document", ...form.bind("document") }),
   command: ({ document: document2 }) => withInput(command2(network.node, "apply", "-f", "-"), document2),
   run: ({ document: document2 }) => api.put(url`/nodes/${network.node}/network`, { document: document2 })
 });
@@ -5794,28 +5842,28 @@ var decide = ({ node }) => [
   })
 ];
 var columns2 = (network) => [
-  { title: "Interface", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx60("span", { class: "mono", children: it.name }) },
+  { title: "Interface", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx61("span", { class: "mono", children: it.name }) },
   { title: "Kind", cell: (it) => it.kind },
   { title: "State", cell: (it) => it.state },
   { title: "Port of", wideOnly: true, cell: (it) => it.master || "\u2013" },
   { title: "MTU", right: true, wideOnly: true, cell: (it) => it.mtu },
-  { title: "Addresses", cell: (it) => /* @__PURE__ */ jsx60("span", { class: "mono", children: it.addresses.join(", ") || "\u2013" }) },
-  { title: "Actions", right: true, cell: (it) => /* @__PURE__ */ jsx60(ActionButton, { small: true, action: bridge(network, it) }) }
+  { title: "Addresses", cell: (it) => /* @__PURE__ */ jsx61("span", { class: "mono", children: it.addresses.join(", ") || "\u2013" }) },
+  { title: "Actions", right: true, cell: (it) => /* @__PURE__ */ jsx61(ActionButton, { small: true, action: bridge(network, it) }) }
 ];
 function NodeNetwork({ name }) {
   const resource = useResource(url`/nodes/${name}/network`, { everyMs: POLL_MS });
-  return /* @__PURE__ */ jsx60(Loaded, { from: resource, children: (network) => /* @__PURE__ */ jsxs54(Fragment43, { children: [
-    network.change === "applying" && /* @__PURE__ */ jsx60(Notice, { children: "A network change is being applied." }),
-    network.change === "pending" && /* @__PURE__ */ jsx60(Notice, { tone: "warn", title: "A network change awaits confirmation", children: /* @__PURE__ */ jsxs54("div", { class: "stack tight", children: [
-      /* @__PURE__ */ jsxs54("p", { children: [
+  return /* @__PURE__ */ jsx61(Loaded, { from: resource, children: (network) => /* @__PURE__ */ jsxs55(Fragment43, { children: [
+    network.change === "applying" && /* @__PURE__ */ jsx61(Notice, { children: "A network change is being applied." }),
+    network.change === "pending" && /* @__PURE__ */ jsx61(Notice, { tone: "warn", title: "A network change awaits confirmation", children: /* @__PURE__ */ jsxs55("div", { class: "stack tight", children: [
+      /* @__PURE__ */ jsxs55("p", { children: [
         "It is rolled back in ",
         network.seconds_left,
         " s. Check that you can still log in to the node."
       ] }),
-      /* @__PURE__ */ jsx60("div", { class: "row wrap", children: /* @__PURE__ */ jsx60(ActionBar, { actions: decide(network) }) })
+      /* @__PURE__ */ jsx61("div", { class: "row wrap", children: /* @__PURE__ */ jsx61(ActionBar, { actions: decide(network) }) })
     ] }) }),
-    network.change === "rolled-back" && /* @__PURE__ */ jsx60(Notice, { tone: "warn", title: "The last network change was rolled back", children: network.log }),
-    /* @__PURE__ */ jsx60(Card, { title: "Interfaces", flush: true, actions: /* @__PURE__ */ jsx60(ActionButton, { small: true, action: edit(network) }), children: /* @__PURE__ */ jsx60(
+    network.change === "rolled-back" && /* @__PURE__ */ jsx61(Notice, { tone: "warn", title: "The last network change was rolled back", children: network.log }),
+    /* @__PURE__ */ jsx61(Card, { title: "Interfaces", flush: true, actions: /* @__PURE__ */ jsx61(ActionButton, { small: true, action: edit(network) }), children: /* @__PURE__ */ jsx61(
       Table,
       {
         label: `Interfaces of ${name}`,
@@ -5823,38 +5871,39 @@ function NodeNetwork({ name }) {
         columns: columns2(network),
         rowKey: (it) => it.name,
         sortBy: "Interface",
-        empty: /* @__PURE__ */ jsx60(Empty, { icon: Network, title: "No interfaces" })
+        empty: /* @__PURE__ */ jsx61(Empty, { icon: Network, title: "No interfaces" })
       }
     ) })
   ] }) });
 }
 
 // src/screens/nodes/node.tsx
-import { Fragment as Fragment44, jsx as jsx61, jsxs as jsxs55 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment44, jsx as jsx62, jsxs as jsxs56 } from "./lib-preact-3d10af82.js";
 var VM_COLUMNS = [
   {
     title: "VM",
     sort: (vm) => vm.name,
-    cell: (vm) => /* @__PURE__ */ jsxs55("span", { class: "row", children: [
-      /* @__PURE__ */ jsx61("a", { class: "name", href: url`/vms/${vm.name}`, children: vm.name }),
-      vm.ha && /* @__PURE__ */ jsx61(Badge, { children: "HA" })
+    cell: (vm) => /* @__PURE__ */ jsxs56("span", { class: "row", children: [
+      /* @__PURE__ */ jsx62("a", { class: "name", href: url`/vms/${vm.name}`, children: vm.name }),
+      vm.ha && /* @__PURE__ */ jsx62(Badge, { children: "HA" })
     ] })
   },
-  { title: "State", sort: (vm) => vm.phase, cell: (vm) => /* @__PURE__ */ jsx61(Status, { state: stateOf(vm) }) },
-  { title: "Tags", wideOnly: true, cell: (vm) => /* @__PURE__ */ jsx61(Tags, { tags: vm.tags.slice(0, 3) }) },
+  { title: "State", sort: (vm) => vm.phase, cell: (vm) => /* @__PURE__ */ jsx62(Status, { state: stateOf(vm) }) },
+  { title: "Tags", wideOnly: true, cell: (vm) => /* @__PURE__ */ jsx62(Tags, { tags: vm.tags.slice(0, 3) }) },
   {
     title: "CPU",
     width: "20%",
     wideOnly: true,
     sort: (vm) => (vm.usage?.cpu_milli ?? -1) / vm.cpus,
-    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx61(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
+    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx62(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
   },
   { title: "vCPUs", right: true, wideOnly: true, sort: (vm) => vm.cpus, cell: (vm) => vm.cpus },
   { title: "Memory", right: true, sort: (vm) => vm.memory_bytes, cell: (vm) => bytes(vm.memory_bytes) }
 ];
 function NodeVms({ name }) {
   const resource = useVms(USAGE_MS);
-  return /* @__PURE__ */ jsx61(Card, { flush: true, children: /* @__PURE__ */ jsx61(Loaded, { from: resource, children: ({ vms: vms2 }) => /* @__PURE__ */ jsx61(
+  const vms2 = useMarkedVms(resource.data?.vms) ?? [];
+  return /* @__PURE__ */ jsx62(Card, { flush: true, children: /* @__PURE__ */ jsx62(Loaded, { from: resource, children: () => /* @__PURE__ */ jsx62(
     Table,
     {
       label: `VMs on ${name}`,
@@ -5863,9 +5912,13 @@ function NodeVms({ name }) {
       rowKey: (vm) => vm.name,
       href: (vm) => url`/vms/${vm.name}`,
       sortBy: "VM",
-      empty: /* @__PURE__ */ jsx61(Empty, { icon: Monitor2, title: `No VM is on ${name}` })
+      empty: /* @__PURE__ */ jsx62(Empty, { icon: Monitor2, title: `No VM is on ${name}` })
     }
   ) }) });
+}
+function Outage({ node }) {
+  const vms2 = useVms().data?.vms ?? [];
+  return /* @__PURE__ */ jsx62(OutageNotice, { node, vms: vms2.filter((vm) => vm.node === node.name) });
 }
 var KVM = { svm: "AMD-V", vmx: "Intel VT-x", pvm: "PVM", none: "None" };
 function Summary({ node }) {
@@ -5874,48 +5927,48 @@ function Summary({ node }) {
   const levels = useDocument(`nodes/${name}.toml`).data?.value?.fencing ?? [];
   const assignable = memory * (node.memory_overcommit || 100) / 100;
   const labels = Object.entries(node.labels).map(([key2, value]) => `${key2}=${value}`);
-  return /* @__PURE__ */ jsxs55(Fragment44, { children: [
-    /* @__PURE__ */ jsxs55("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx61(
+  return /* @__PURE__ */ jsxs56(Fragment44, { children: [
+    /* @__PURE__ */ jsxs56("div", { class: "grid small", children: [
+      /* @__PURE__ */ jsx62(
         Stat,
         {
           label: "CPU",
           icon: Cpu,
           value: usage ? percent(usage.cpu_milli, 1e3 * cpus) : "\u2013",
           unit: `of ${plural(cpus, "CPU")}`,
-          children: usage && /* @__PURE__ */ jsx61(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" })
+          children: usage && /* @__PURE__ */ jsx62(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" })
         }
       ),
-      /* @__PURE__ */ jsx61(
+      /* @__PURE__ */ jsx62(
         Stat,
         {
           label: "Memory in use",
           icon: MemoryStick,
           value: usage ? bytes(usage.memory_used_bytes) : "\u2013",
           unit: `of ${bytes(memory)}`,
-          children: usage && /* @__PURE__ */ jsx61(Meter, { label: "Memory in use", value: usage.memory_used_bytes, max: memory })
+          children: usage && /* @__PURE__ */ jsx62(Meter, { label: "Memory in use", value: usage.memory_used_bytes, max: memory })
         }
       ),
-      /* @__PURE__ */ jsx61(Stat, { label: "Reserved by VMs", icon: PieChart, value: bytes(node.memory_reserved_bytes), children: /* @__PURE__ */ jsx61(Meter, { label: "Reserved by VMs", value: node.memory_reserved_bytes, max: assignable }) }),
-      /* @__PURE__ */ jsx61(Stat, { label: "VMs", icon: Monitor2, value: node.vms.length, href: url`/nodes/${name}/vms` })
+      /* @__PURE__ */ jsx62(Stat, { label: "Reserved by VMs", icon: PieChart, value: bytes(node.memory_reserved_bytes), children: /* @__PURE__ */ jsx62(Meter, { label: "Reserved by VMs", value: node.memory_reserved_bytes, max: assignable }) }),
+      /* @__PURE__ */ jsx62(Stat, { label: "VMs", icon: Monitor2, value: node.vms.length, href: url`/nodes/${name}/vms` })
     ] }),
-    (usage || node.state !== "online") && /* @__PURE__ */ jsx61(UsageGraphs, { path: url`/nodes/${name}/usage`, cpus, memoryBytes: memory }),
-    /* @__PURE__ */ jsxs55("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx61(Card, { title: "Details", children: /* @__PURE__ */ jsx61(
+    (usage || node.state !== "online") && /* @__PURE__ */ jsx62(UsageGraphs, { path: url`/nodes/${name}/usage`, cpus, memoryBytes: memory, live: !!usage }),
+    /* @__PURE__ */ jsxs56("div", { class: "grid", children: [
+      /* @__PURE__ */ jsx62(Card, { title: "Details", children: /* @__PURE__ */ jsx62(
         Facts,
         {
           items: [
-            ["Address", /* @__PURE__ */ jsx61("span", { class: "mono", children: node.api_address })],
+            ["Address", /* @__PURE__ */ jsx62("span", { class: "mono", children: node.api_address })],
             ["Version", node.version],
             ["Uptime", usage && duration(1e3 * usage.uptime_s)],
             ["Virtualization", KVM[node.kvm] ?? node.kvm],
             ["Saved by KSM", !!usage?.ksm_saved_bytes && bytes(usage.ksm_saved_bytes)],
-            ["Labels", labels.length > 0 && /* @__PURE__ */ jsx61(Tags, { tags: labels })],
+            ["Labels", labels.length > 0 && /* @__PURE__ */ jsx62(Tags, { tags: labels })],
             ["Notes", node.notes]
           ]
         }
       ) }),
-      /* @__PURE__ */ jsx61(Card, { title: "Fencing", actions: levels.length > 0 && /* @__PURE__ */ jsx61(ActionButton, { small: true, action: testFencing(node) }), children: /* @__PURE__ */ jsx61(
+      /* @__PURE__ */ jsx62(Card, { title: "Fencing", actions: levels.length > 0 && /* @__PURE__ */ jsx62(ActionButton, { small: true, action: testFencing(node) }), children: /* @__PURE__ */ jsx62(
         Facts,
         {
           items: [
@@ -5930,7 +5983,7 @@ function Summary({ node }) {
         }
       ) })
     ] }),
-    node.links.length > 0 && /* @__PURE__ */ jsx61(Links, { links: node.links })
+    node.links.length > 0 && /* @__PURE__ */ jsx62(Links, { links: node.links })
   ] });
 }
 function NodePage({ name, tab = "" }) {
@@ -5946,29 +5999,30 @@ function NodePage({ name, tab = "" }) {
     { id: "events", label: "Events" }
   ].map((it) => ({ ...it, href: url`/nodes/${name}` + (it.id && `/${it.id}`) }));
   const current = tabs.some(({ id }) => id === tab) ? tab : "";
-  return /* @__PURE__ */ jsxs55(Fragment44, { children: [
-    /* @__PURE__ */ jsx61(
+  return /* @__PURE__ */ jsxs56(Fragment44, { children: [
+    /* @__PURE__ */ jsx62(
       PageHeader,
       {
         title: name,
         back: { label: "Nodes", href: "/nodes" },
-        badges: node && /* @__PURE__ */ jsxs55(Fragment44, { children: [
-          /* @__PURE__ */ jsx61(NodeState, { node }),
-          node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx61(Badge, { children: "Leader" })
+        badges: node && /* @__PURE__ */ jsxs56(Fragment44, { children: [
+          /* @__PURE__ */ jsx62(NodeState, { node }),
+          /* @__PURE__ */ jsx62(LeaderBadge, { node })
         ] }),
-        children: node && /* @__PURE__ */ jsx61(ActionBar, { actions: nodeActions(node) })
+        children: node && /* @__PURE__ */ jsx62(ActionBar, { actions: nodeActions(node) })
       }
     ),
-    /* @__PURE__ */ jsx61(Loaded, { from: resource, children: (node2) => /* @__PURE__ */ jsxs55(Fragment44, { children: [
-      node2.troubles.map((trouble) => /* @__PURE__ */ jsx61(Notice, { tone: "warn", children: capitalize(trouble) }, trouble)),
-      /* @__PURE__ */ jsx61(Tabs, { current, tabs }),
-      current === "" && /* @__PURE__ */ jsx61(Summary, { node: node2 }),
-      current === "vms" && /* @__PURE__ */ jsx61(NodeVms, { name: node2.name }),
-      current === "disks" && /* @__PURE__ */ jsx61(Disks, { name: node2.name }),
-      current === "checks" && /* @__PURE__ */ jsx61(Checks, { name: node2.name }),
-      current === "firewall" && /* @__PURE__ */ jsx61(FirewallTab, { id: `node/${node2.name}` }),
-      current === "network" && /* @__PURE__ */ jsx61(NodeNetwork, { name: node2.name }),
-      current === "events" && /* @__PURE__ */ jsx61(HaEvents, { subject: node2.name })
+    /* @__PURE__ */ jsx62(Loaded, { from: resource, children: (node2) => /* @__PURE__ */ jsxs56(Fragment44, { children: [
+      isDown(node2) && /* @__PURE__ */ jsx62(Outage, { node: node2 }),
+      node2.troubles.map((trouble) => /* @__PURE__ */ jsx62(Notice, { tone: "warn", children: capitalize(trouble) }, trouble)),
+      /* @__PURE__ */ jsx62(Tabs, { current, tabs }),
+      current === "" && /* @__PURE__ */ jsx62(Summary, { node: node2 }),
+      current === "vms" && /* @__PURE__ */ jsx62(NodeVms, { name: node2.name }),
+      current === "disks" && /* @__PURE__ */ jsx62(Disks, { name: node2.name }),
+      current === "checks" && /* @__PURE__ */ jsx62(Checks, { name: node2.name }),
+      current === "firewall" && /* @__PURE__ */ jsx62(FirewallTab, { id: `node/${node2.name}` }),
+      current === "network" && /* @__PURE__ */ jsx62(NodeNetwork, { name: node2.name }),
+      current === "events" && /* @__PURE__ */ jsx62(HaEvents, { subject: node2.name })
     ] }) })
   ] });
 }
@@ -5978,7 +6032,7 @@ import { Download as Download2, SearchX } from "./lib-lucide-04e4c0bf.js";
 
 // src/screens/reference/schema.tsx
 import { useState as useState19 } from "./lib-preact-3d10af82.js";
-import { jsx as jsx62, jsxs as jsxs56 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx63, jsxs as jsxs57 } from "./lib-preact-3d10af82.js";
 var nameOf = ($ref) => $ref.replace(/.*\//, "");
 function typeOf(schema) {
   const { $ref, items, additionalProperties: values, anyOf = schema.oneOf } = schema;
@@ -6005,26 +6059,26 @@ function FieldRow({ field: { name, schema, note, description }, all }) {
   const [open2, setOpen] = useState19(false);
   const nested = fieldsOf(schema, all);
   const words2 = schema.$ref && inner(schema, all).enum?.join(" | ");
-  return /* @__PURE__ */ jsxs56("li", { children: [
-    /* @__PURE__ */ jsx62("code", { class: "name", children: name }),
+  return /* @__PURE__ */ jsxs57("li", { children: [
+    /* @__PURE__ */ jsx63("code", { class: "name", children: name }),
     " ",
-    /* @__PURE__ */ jsx62("span", { class: "muted", children: [words2 || typeOf(schema), note].filter(Boolean).join(", ") }),
-    /* @__PURE__ */ jsx62("p", { children: /* @__PURE__ */ jsx62(Prose, { text: description }) }),
-    nested.length > 0 && /* @__PURE__ */ jsxs56("details", { onToggle: (event) => setOpen(event.currentTarget.open), children: [
-      /* @__PURE__ */ jsxs56("summary", { children: [
+    /* @__PURE__ */ jsx63("span", { class: "muted", children: [words2 || typeOf(schema), note].filter(Boolean).join(", ") }),
+    /* @__PURE__ */ jsx63("p", { children: /* @__PURE__ */ jsx63(Prose, { text: description }) }),
+    nested.length > 0 && /* @__PURE__ */ jsxs57("details", { onToggle: (event) => setOpen(event.currentTarget.open), children: [
+      /* @__PURE__ */ jsxs57("summary", { children: [
         "Fields of ",
         name
       ] }),
-      open2 && /* @__PURE__ */ jsx62(Fields2, { fields: nested, all })
+      open2 && /* @__PURE__ */ jsx63(Fields2, { fields: nested, all })
     ] })
   ] });
 }
 function Fields2({ fields, all }) {
-  return /* @__PURE__ */ jsx62("ul", { class: "schema", children: fields.map((field) => /* @__PURE__ */ jsx62(FieldRow, { field, all }, field.name)) });
+  return /* @__PURE__ */ jsx63("ul", { class: "schema", children: fields.map((field) => /* @__PURE__ */ jsx63(FieldRow, { field, all }, field.name)) });
 }
 
 // src/screens/reference/page.tsx
-import { Fragment as Fragment45, jsx as jsx63, jsxs as jsxs57 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment45, jsx as jsx64, jsxs as jsxs58 } from "./lib-preact-3d10af82.js";
 var TONES4 = {
   GET: "info",
   POST: "ok",
@@ -6046,35 +6100,35 @@ function curl({ method, path, operation }) {
 function Body({ title, content, all }) {
   const [first] = Object.values(content);
   const fields = first ? fieldsOf(first["x-event"] ?? first.schema, all) : [];
-  return /* @__PURE__ */ jsxs57("div", { class: "stack tight", children: [
-    /* @__PURE__ */ jsxs57("h3", { children: [
+  return /* @__PURE__ */ jsxs58("div", { class: "stack tight", children: [
+    /* @__PURE__ */ jsxs58("h3", { children: [
       title,
       " ",
-      /* @__PURE__ */ jsx63("span", { class: "muted mono", children: Object.keys(content).join(", ") })
+      /* @__PURE__ */ jsx64("span", { class: "muted mono", children: Object.keys(content).join(", ") })
     ] }),
-    fields.length > 0 && /* @__PURE__ */ jsx63(Fields2, { fields, all })
+    fields.length > 0 && /* @__PURE__ */ jsx64(Fields2, { fields, all })
   ] });
 }
 function Details3({ route, all }) {
   const { description, parameters, requestBody, responses, ...operation } = route.operation;
-  return /* @__PURE__ */ jsxs57(Fragment45, { children: [
-    /* @__PURE__ */ jsxs57("div", { children: [
-      /* @__PURE__ */ jsx63("p", { children: /* @__PURE__ */ jsx63(Prose, { text: description }) }),
-      /* @__PURE__ */ jsxs57("p", { class: "hint", children: [
+  return /* @__PURE__ */ jsxs58(Fragment45, { children: [
+    /* @__PURE__ */ jsxs58("div", { children: [
+      /* @__PURE__ */ jsx64("p", { children: /* @__PURE__ */ jsx64(Prose, { text: description }) }),
+      /* @__PURE__ */ jsxs58("p", { class: "hint", children: [
         "Role: ",
         operation["x-role"],
         " \xB7 gRPC call: ",
-        /* @__PURE__ */ jsx63("code", { children: operation["x-call"] })
+        /* @__PURE__ */ jsx64("code", { children: operation["x-call"] })
       ] })
     ] }),
-    !operation["x-websocket"] && /* @__PURE__ */ jsx63(CodeBlock, { text: curl(route), copyLabel: "Copy example" }),
-    parameters.length > 0 && /* @__PURE__ */ jsxs57("div", { class: "stack tight", children: [
-      /* @__PURE__ */ jsx63("h3", { children: "Parameters" }),
-      /* @__PURE__ */ jsx63(Fields2, { fields: parameters.map((it) => ({ ...it, note: `in the ${it.in}` })), all })
+    !operation["x-websocket"] && /* @__PURE__ */ jsx64(CodeBlock, { text: curl(route), copyLabel: "Copy example" }),
+    parameters.length > 0 && /* @__PURE__ */ jsxs58("div", { class: "stack tight", children: [
+      /* @__PURE__ */ jsx64("h3", { children: "Parameters" }),
+      /* @__PURE__ */ jsx64(Fields2, { fields: parameters.map((it) => ({ ...it, note: `in the ${it.in}` })), all })
     ] }),
-    requestBody && /* @__PURE__ */ jsx63(Body, { title: "Request", content: requestBody.content, all }),
+    requestBody && /* @__PURE__ */ jsx64(Body, { title: "Request", content: requestBody.content, all }),
     Object.entries(responses).map(
-      ([status2, { content }]) => content && /* @__PURE__ */ jsx63(Body, { title: `Answer ${status2}`, content, all }, status2)
+      ([status2, { content }]) => content && /* @__PURE__ */ jsx64(Body, { title: `Answer ${status2}`, content, all }, status2)
     )
   ] });
 }
@@ -6089,51 +6143,51 @@ function Sections({ file }) {
     })
   ).filter(({ method, path, operation: it }) => matches2(method, path, it.summary, it["x-call"], ...it.tags));
   const documents = Object.keys(all).filter((name) => /.Document$/.test(name) && matches2(name));
-  if (routes.length + documents.length === 0) return /* @__PURE__ */ jsx63(Empty, { icon: SearchX, title: "No route matches" });
-  return /* @__PURE__ */ jsxs57(Fragment45, { children: [
+  if (routes.length + documents.length === 0) return /* @__PURE__ */ jsx64(Empty, { icon: SearchX, title: "No route matches" });
+  return /* @__PURE__ */ jsxs58(Fragment45, { children: [
     file.tags.map(({ name }) => {
       const own = routes.filter((route) => route.operation.tags.includes(name));
-      return own.length > 0 && /* @__PURE__ */ jsx63(Card, { title: name, flush: true, children: own.map((route) => /* @__PURE__ */ jsx63(
+      return own.length > 0 && /* @__PURE__ */ jsx64(Card, { title: name, flush: true, children: own.map((route) => /* @__PURE__ */ jsx64(
         Fold,
         {
-          summary: /* @__PURE__ */ jsxs57(Fragment45, { children: [
-            /* @__PURE__ */ jsx63(Badge, { tone: TONES4[route.method], children: route.operation["x-websocket"] ? "WS" : route.method }),
-            /* @__PURE__ */ jsx63("code", { class: "grow name", children: route.path }),
-            /* @__PURE__ */ jsx63("span", { class: "grow muted wide-only", children: route.operation.summary })
+          summary: /* @__PURE__ */ jsxs58(Fragment45, { children: [
+            /* @__PURE__ */ jsx64(Badge, { tone: TONES4[route.method], children: route.operation["x-websocket"] ? "WS" : route.method }),
+            /* @__PURE__ */ jsx64("code", { class: "grow name", children: route.path }),
+            /* @__PURE__ */ jsx64("span", { class: "grow muted wide-only", children: route.operation.summary })
           ] }),
-          children: () => /* @__PURE__ */ jsx63(Details3, { route, all })
+          children: () => /* @__PURE__ */ jsx64(Details3, { route, all })
         },
         route.method + route.path
       )) }, name);
     }),
-    documents.length > 0 && /* @__PURE__ */ jsx63(Card, { title: "Document schemas", flush: true, children: documents.map((name) => /* @__PURE__ */ jsx63(Fold, { summary: /* @__PURE__ */ jsx63("code", { class: "name", children: name }), children: () => /* @__PURE__ */ jsxs57(Fragment45, { children: [
-      /* @__PURE__ */ jsx63("p", { children: /* @__PURE__ */ jsx63(Prose, { text: capitalize(all[name]?.description ?? "") }) }),
-      /* @__PURE__ */ jsx63(Fields2, { fields: fieldsOf(all[name] ?? {}, all), all })
+    documents.length > 0 && /* @__PURE__ */ jsx64(Card, { title: "Document schemas", flush: true, children: documents.map((name) => /* @__PURE__ */ jsx64(Fold, { summary: /* @__PURE__ */ jsx64("code", { class: "name", children: name }), children: () => /* @__PURE__ */ jsxs58(Fragment45, { children: [
+      /* @__PURE__ */ jsx64("p", { children: /* @__PURE__ */ jsx64(Prose, { text: capitalize(all[name]?.description ?? "") }) }),
+      /* @__PURE__ */ jsx64(Fields2, { fields: fieldsOf(all[name] ?? {}, all), all })
     ] }) }, name)) })
   ] });
 }
 function ReferencePage() {
   const resource = useResource("/openapi.json");
-  return /* @__PURE__ */ jsxs57(Fragment45, { children: [
-    /* @__PURE__ */ jsx63(
+  return /* @__PURE__ */ jsxs58(Fragment45, { children: [
+    /* @__PURE__ */ jsx64(
       PageHeader,
       {
         title: "API reference",
-        description: /* @__PURE__ */ jsxs57(Fragment45, { children: [
+        description: /* @__PURE__ */ jsxs58(Fragment45, { children: [
           "The REST API at ",
-          /* @__PURE__ */ jsx63("code", { children: location.origin + API }),
+          /* @__PURE__ */ jsx64("code", { children: location.origin + API }),
           ". Send a ",
-          /* @__PURE__ */ jsx63("a", { href: "/account", children: "token" }),
+          /* @__PURE__ */ jsx64("a", { href: "/account", children: "token" }),
           " as",
           " ",
-          /* @__PURE__ */ jsx63("code", { children: "Authorization: Bearer SECRET" }),
+          /* @__PURE__ */ jsx64("code", { children: "Authorization: Bearer SECRET" }),
           "."
         ] }),
-        children: /* @__PURE__ */ jsx63(Button, { icon: Download2, href: `${API}/openapi.json`, children: "openapi.json" })
+        children: /* @__PURE__ */ jsx64(Button, { icon: Download2, href: `${API}/openapi.json`, children: "openapi.json" })
       }
     ),
-    /* @__PURE__ */ jsx63("div", { class: "row", children: /* @__PURE__ */ jsx63(SearchBox, { label: "Filter routes", value: query("q"), onChange: (text2) => setQuery("q", text2) }) }),
-    /* @__PURE__ */ jsx63(Loaded, { from: resource, children: (file) => /* @__PURE__ */ jsx63(Sections, { file }) })
+    /* @__PURE__ */ jsx64("div", { class: "row", children: /* @__PURE__ */ jsx64(SearchBox, { label: "Filter routes", value: query("q"), onChange: (text2) => setQuery("q", text2) }) }),
+    /* @__PURE__ */ jsx64(Loaded, { from: resource, children: (file) => /* @__PURE__ */ jsx64(Sections, { file }) })
   ] });
 }
 
@@ -6142,20 +6196,20 @@ import { GitCompare as GitCompare2, KeyRound as KeyRound2, Trash2 as Trash211 } 
 
 // src/screens/settings/certificates.tsx
 import { Ban, CircleCheck as CircleCheck2, Download as Download3, RefreshCw as RefreshCw2, RotateCcwKey } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment46, jsx as jsx64, jsxs as jsxs58 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment46, jsx as jsx65, jsxs as jsxs59 } from "./lib-preact-3d10af82.js";
 var SOURCES = { cluster: "The cluster's CA", file: "A file", acme: "ACME" };
 var LISTENERS = [
-  { title: "Node", cell: (it) => /* @__PURE__ */ jsx64("span", { class: "name", children: it.node }) },
+  { title: "Node", cell: (it) => /* @__PURE__ */ jsx65("span", { class: "name", children: it.node }) },
   {
     title: "State",
-    cell: ({ state, problems }) => /* @__PURE__ */ jsx64(Status, { state, tone: problems.length > 0 ? "warn" : state === "listening" ? "ok" : void 0 })
+    cell: ({ state, problems }) => /* @__PURE__ */ jsx65(Status, { state, tone: problems.length > 0 ? "warn" : state === "listening" ? "ok" : void 0 })
   },
   {
     title: "Address",
     wrap: true,
-    cell: ({ url: url2, problems }) => /* @__PURE__ */ jsxs58(Fragment46, { children: [
-      url2.startsWith("https://") && /* @__PURE__ */ jsx64("a", { href: url2, children: url2 }),
-      /* @__PURE__ */ jsx64("div", { class: "hint error", children: /* @__PURE__ */ jsx64(Prose, { text: problems.join("; ") }) })
+    cell: ({ url: url2, problems }) => /* @__PURE__ */ jsxs59(Fragment46, { children: [
+      url2.startsWith("https://") && /* @__PURE__ */ jsx65("a", { href: url2, children: url2 }),
+      /* @__PURE__ */ jsx65("div", { class: "hint error", children: /* @__PURE__ */ jsx65(Prose, { text: problems.join("; ") }) })
     ] })
   },
   { title: "Source", wideOnly: true, cell: ({ certificate }) => SOURCES[certificate?.source ?? ""] ?? "\u2013" },
@@ -6164,7 +6218,7 @@ var LISTENERS = [
     title: "Expires",
     right: true,
     wideOnly: true,
-    cell: ({ certificate }) => certificate && /* @__PURE__ */ jsx64(Time, { unixMs: 1e3 * certificate.expires_unix_s })
+    cell: ({ certificate }) => certificate && /* @__PURE__ */ jsx65(Time, { unixMs: 1e3 * certificate.expires_unix_s })
   }
 ];
 var renew = (node) => action({
@@ -6193,19 +6247,19 @@ var certificateActions = ({ kind, name, serial, state }) => kind === "node" && [
 ];
 var TONES5 = { valid: "ok", expiring: "warn", future: "warn", expired: "danger" };
 var CERTIFICATES = [
-  { title: "Name", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx64("span", { class: "name", children: it.name }) },
+  { title: "Name", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx65("span", { class: "name", children: it.name }) },
   { title: "Kind", sort: (it) => it.kind, cell: ({ kind }) => kind === "ca" ? "CA" : capitalize(kind) },
   {
     title: "State",
-    cell: ({ state, trouble }) => /* @__PURE__ */ jsx64("span", { title: trouble, children: /* @__PURE__ */ jsx64(Status, { state, tone: trouble ? "warn" : TONES5[state] }) })
+    cell: ({ state, trouble }) => /* @__PURE__ */ jsx65("span", { title: trouble, children: /* @__PURE__ */ jsx65(Status, { state, tone: trouble ? "warn" : TONES5[state] }) })
   },
-  { title: "Serial number", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx64("span", { class: "mono muted", children: it.serial }) },
+  { title: "Serial number", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx65("span", { class: "mono muted", children: it.serial }) },
   {
     title: "Expires",
     right: true,
     wideOnly: true,
     sort: (it) => it.expires_unix_s,
-    cell: (it) => /* @__PURE__ */ jsx64(Time, { unixMs: 1e3 * it.expires_unix_s })
+    cell: (it) => /* @__PURE__ */ jsx65(Time, { unixMs: 1e3 * it.expires_unix_s })
   },
   actionColumn((it) => `${it.kind} ${it.name}`, certificateActions)
 ];
@@ -6251,28 +6305,28 @@ function Certificates() {
   const ca = useResource("/cluster/ca", { everyMs: 5e3 });
   const listed2 = can("Membership.ListCertificates");
   const certificates = useResource(listed2 && "/cluster/certificates", options3);
-  return /* @__PURE__ */ jsxs58(Fragment46, { children: [
-    /* @__PURE__ */ jsx64(Card, { title: "HTTPS", description: "Each node's address and certificate are set in its node-agent.toml.", flush: true, children: /* @__PURE__ */ jsx64(Loaded, { from: listeners, children: (list) => /* @__PURE__ */ jsx64(Table, { label: "HTTPS", rows: list.listeners, columns: LISTENERS, rowKey: (it) => it.node }) }) }),
-    /* @__PURE__ */ jsx64(Card, { title: "Certificate authority", actions: ca.data && /* @__PURE__ */ jsx64(ActionBar, { actions: caActions(ca.data) }), children: /* @__PURE__ */ jsx64(Loaded, { from: ca, children: ({ phase, fingerprint, expires_unix_s, waiting_for }) => /* @__PURE__ */ jsxs58(Fragment46, { children: [
-      phase !== "stable" && /* @__PURE__ */ jsx64(Notice, { title: `A rotation is in the phase ${phase}`, children: phase === "renewed" ? "Renew each client with clusterctl context renew, then finish the rotation." : waiting_for.length > 0 && `Waiting for ${waiting_for.join("; ")}.` }),
-      /* @__PURE__ */ jsx64(
+  return /* @__PURE__ */ jsxs59(Fragment46, { children: [
+    /* @__PURE__ */ jsx65(Card, { title: "HTTPS", description: "Each node's address and certificate are set in its node-agent.toml.", flush: true, children: /* @__PURE__ */ jsx65(Loaded, { from: listeners, children: (list) => /* @__PURE__ */ jsx65(Table, { label: "HTTPS", rows: list.listeners, columns: LISTENERS, rowKey: (it) => it.node }) }) }),
+    /* @__PURE__ */ jsx65(Card, { title: "Certificate authority", actions: ca.data && /* @__PURE__ */ jsx65(ActionBar, { actions: caActions(ca.data) }), children: /* @__PURE__ */ jsx65(Loaded, { from: ca, children: ({ phase, fingerprint, expires_unix_s, waiting_for }) => /* @__PURE__ */ jsxs59(Fragment46, { children: [
+      phase !== "stable" && /* @__PURE__ */ jsx65(Notice, { title: `A rotation is in the phase ${phase}`, children: phase === "renewed" ? "Renew each client with clusterctl context renew, then finish the rotation." : waiting_for.length > 0 && `Waiting for ${waiting_for.join("; ")}.` }),
+      /* @__PURE__ */ jsx65(
         Facts,
         {
           items: [
-            ["SHA-256", /* @__PURE__ */ jsx64("span", { class: "mono", children: fingerprint })],
+            ["SHA-256", /* @__PURE__ */ jsx65("span", { class: "mono", children: fingerprint })],
             ["Expires", dateTime(1e3 * expires_unix_s)]
           ]
         }
       )
     ] }) }) }),
-    listed2 && /* @__PURE__ */ jsx64(
+    listed2 && /* @__PURE__ */ jsx65(
       Card,
       {
         title: "Certificates of nodes and clients",
         description: "Nodes renew theirs automatically.",
         flush: true,
-        actions: /* @__PURE__ */ jsx64(ActionBar, { actions: [renew()] }),
-        children: /* @__PURE__ */ jsx64(Loaded, { from: certificates, children: (list) => /* @__PURE__ */ jsx64(Table, { label: "Certificates", rows: list.certificates, columns: CERTIFICATES, rowKey: (it) => it.serial }) })
+        actions: /* @__PURE__ */ jsx65(ActionBar, { actions: [renew()] }),
+        children: /* @__PURE__ */ jsx65(Loaded, { from: certificates, children: (list) => /* @__PURE__ */ jsx65(Table, { label: "Certificates", rows: list.certificates, columns: CERTIFICATES, rowKey: (it) => it.serial }) })
       }
     )
   ] });
@@ -6280,7 +6334,7 @@ function Certificates() {
 
 // src/screens/settings/general.tsx
 import { Pencil as Pencil7 } from "./lib-lucide-04e4c0bf.js";
-import { jsx as jsx65, jsxs as jsxs59 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx66, jsxs as jsxs60 } from "./lib-preact-3d10af82.js";
 var CLUSTER = "cluster.toml";
 var BALANCING = /balance/;
 var CONCURRENCY = /(migrations|starts)$/;
@@ -6299,10 +6353,10 @@ var LABELS = {
 var textOf = (value) => typeof value === "boolean" ? value ? "On" : "Off" : String(value);
 var defaultOf = ({ default: value, description = "" }) => value === void 0 ? capitalize(/Default: (.*)\.$/.exec(description)?.[1] ?? "") : textOf(value);
 function SettingField({ setting: { label, schema }, ...bound }) {
-  const shared = { label, hint: /* @__PURE__ */ jsx65(Prose, { text: schema.description }), ...bound };
+  const shared = { label, hint: /* @__PURE__ */ jsx66(Prose, { text: schema.description }), ...bound };
   const fallback = `Default (${defaultOf(schema)})`;
   const choices = schema.type === "boolean" ? [true, false].map((it) => ({ value: String(it), label: textOf(it) })) : schema.enum;
-  return choices ? /* @__PURE__ */ jsx65(SelectField, { ...shared, options: [{ value: "", label: fallback }, ...choices] }) : /* @__PURE__ */ jsx65(TextField, { ...shared, placeholder: fallback, pattern: schema.type === "integer" ? "\\d+" : void 0 });
+  return choices ? /* @__PURE__ */ jsx66(SelectField, { ...shared, options: [{ value: "", label: fallback }, ...choices] }) : /* @__PURE__ */ jsx66(TextField, { ...shared, placeholder: fallback, pattern: schema.type === "integer" ? "\\d+" : void 0 });
 }
 function change(setting) {
   const { table, key: key2, schema, value } = setting;
@@ -6317,7 +6371,7 @@ function change(setting) {
     icon: Pencil7,
     needs: "admin",
     initial: { text: String(value ?? "") },
-    form: (form) => /* @__PURE__ */ jsx65(SettingField, { setting, ...form.bind("text") }),
+    form: (form) => /* @__PURE__ */ jsx66(SettingField, { setting, ...form.bind("text") }),
     valid: ({ text: text2 }) => text2.trim() !== String(value ?? ""),
     command: ({ text: text2 }) => configSet(CLUSTER, patch(text2)),
     run: ({ text: text2 }) => api.patch(`/documents/${CLUSTER}`, patch(text2))
@@ -6325,32 +6379,32 @@ function change(setting) {
 }
 function Row({ setting }) {
   const { label, schema, value } = setting;
-  return /* @__PURE__ */ jsxs59("li", { children: [
-    /* @__PURE__ */ jsxs59("div", { class: "grow", children: [
-      /* @__PURE__ */ jsx65("span", { class: "name", children: label }),
-      /* @__PURE__ */ jsx65("p", { class: "hint", children: /* @__PURE__ */ jsx65(Prose, { text: schema.description?.split(/(?<=\.) (?=[A-Z`\d])/)[0] }) })
+  return /* @__PURE__ */ jsxs60("li", { children: [
+    /* @__PURE__ */ jsxs60("div", { class: "grow", children: [
+      /* @__PURE__ */ jsx66("span", { class: "name", children: label }),
+      /* @__PURE__ */ jsx66("p", { class: "hint", children: /* @__PURE__ */ jsx66(Prose, { text: schema.description?.split(/(?<=\.) (?=[A-Z`\d])/)[0] }) })
     ] }),
-    /* @__PURE__ */ jsxs59("div", { class: "row setting-value", children: [
-      value === void 0 ? /* @__PURE__ */ jsx65("span", { class: "muted", title: "The default", children: defaultOf(schema) }) : /* @__PURE__ */ jsx65(Badge, { tone: "info", title: `The default is ${defaultOf(schema)}`, children: textOf(value) }),
-      /* @__PURE__ */ jsx65(ActionButton, { iconOnly: true, small: true, variant: "ghost", action: change(setting) })
+    /* @__PURE__ */ jsxs60("div", { class: "row setting-value", children: [
+      value === void 0 ? /* @__PURE__ */ jsx66("span", { class: "muted", title: "The default", children: defaultOf(schema) }) : /* @__PURE__ */ jsx66(Badge, { tone: "info", title: `The default is ${defaultOf(schema)}`, children: textOf(value) }),
+      /* @__PURE__ */ jsx66(ActionButton, { iconOnly: true, small: true, variant: "ghost", action: change(setting) })
     ] })
   ] });
 }
 function Tables({ schema, document: document2 }) {
   const card = (title, table, has = () => true) => {
     const values = document2.value?.[table] ?? {};
-    return /* @__PURE__ */ jsx65(Card, { title, flush: true, children: /* @__PURE__ */ jsx65("ul", { class: "list", children: Object.entries(schema.properties?.[table]?.properties ?? {}).filter(([key2]) => has(key2)).map(([key2, schema2]) => {
+    return /* @__PURE__ */ jsx66(Card, { title, flush: true, children: /* @__PURE__ */ jsx66("ul", { class: "list", children: Object.entries(schema.properties?.[table]?.properties ?? {}).filter(([key2]) => has(key2)).map(([key2, schema2]) => {
       const label = LABELS[`${table}.${key2}`] ?? capitalize(key2.replaceAll("_", " "));
-      return /* @__PURE__ */ jsx65(Row, { setting: { table, key: key2, label, schema: schema2, value: values[key2] } }, key2);
+      return /* @__PURE__ */ jsx66(Row, { setting: { table, key: key2, label, schema: schema2, value: values[key2] } }, key2);
     }) }) });
   };
-  return /* @__PURE__ */ jsxs59("div", { class: "grid", children: [
-    /* @__PURE__ */ jsxs59("div", { class: "stack", children: [
+  return /* @__PURE__ */ jsxs60("div", { class: "grid", children: [
+    /* @__PURE__ */ jsxs60("div", { class: "stack", children: [
       card("Failover", "ha", (key2) => !BALANCING.test(key2) && !CONCURRENCY.test(key2)),
       card("Load balancing", "ha", (key2) => BALANCING.test(key2)),
       card("Concurrency", "ha", (key2) => CONCURRENCY.test(key2))
     ] }),
-    /* @__PURE__ */ jsxs59("div", { class: "stack", children: [
+    /* @__PURE__ */ jsxs60("div", { class: "stack", children: [
       card("Live migration", "migration"),
       card("Memory", "memory"),
       card("History", "history"),
@@ -6362,7 +6416,7 @@ function Tables({ schema, document: document2 }) {
 function General() {
   const schema = useResource("/schemas/cluster");
   const document2 = useDocument(CLUSTER);
-  return /* @__PURE__ */ jsx65(Loaded, { from: schema, children: (schema2) => /* @__PURE__ */ jsx65(Loaded, { from: document2, children: (document3) => /* @__PURE__ */ jsx65(Tables, { schema: schema2, document: document3 }) }) });
+  return /* @__PURE__ */ jsx66(Loaded, { from: schema, children: (schema2) => /* @__PURE__ */ jsx66(Loaded, { from: document2, children: (document3) => /* @__PURE__ */ jsx66(Tables, { schema: schema2, document: document3 }) }) });
 }
 
 // src/screens/settings/notifications.tsx
@@ -6370,7 +6424,7 @@ import { Bell, Send } from "./lib-lucide-04e4c0bf.js";
 
 // src/screens/settings/targets.tsx
 import { Mail, Pencil as Pencil8, Trash2 as Trash29, Webhook } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment47, jsx as jsx66, jsxs as jsxs60 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment47, jsx as jsx67, jsxs as jsxs61 } from "./lib-preact-3d10af82.js";
 var EVENTS2 = ["fencing", "task-failed", "degraded"];
 var FORMATS = [
   { value: "json", label: "Generic JSON", example: "https://chat.example.org/hooks/{secret}" },
@@ -6388,11 +6442,11 @@ function TargetFields(props) {
     placeholder: props.hasSecret ? "Unchanged" : "None",
     ...form.bind("password")
   };
-  return /* @__PURE__ */ jsxs60(Fragment47, { children: [
-    props.taken && /* @__PURE__ */ jsx66(NameField, { taken: props.taken, ...form.bind("name") }),
-    props.kind === "webhooks" ? /* @__PURE__ */ jsxs60(Fragment47, { children: [
-      /* @__PURE__ */ jsx66(SelectField, { label: "Format", options: FORMATS, ...format }),
-      /* @__PURE__ */ jsx66(
+  return /* @__PURE__ */ jsxs61(Fragment47, { children: [
+    props.taken && /* @__PURE__ */ jsx67(NameField, { taken: props.taken, ...form.bind("name") }),
+    props.kind === "webhooks" ? /* @__PURE__ */ jsxs61(Fragment47, { children: [
+      /* @__PURE__ */ jsx67(SelectField, { label: "Format", options: FORMATS, ...format }),
+      /* @__PURE__ */ jsx67(
         TextField,
         {
           label: "URL",
@@ -6402,7 +6456,7 @@ function TargetFields(props) {
           ...form.bind("url")
         }
       ),
-      /* @__PURE__ */ jsx66(
+      /* @__PURE__ */ jsx67(
         TextField,
         {
           label: "Secret",
@@ -6410,9 +6464,9 @@ function TargetFields(props) {
           ...secret
         }
       )
-    ] }) : /* @__PURE__ */ jsxs60("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx66(TextField, { label: "SMTP server", required: true, placeholder: "mail.example.org", ...form.bind("server") }),
-      /* @__PURE__ */ jsx66(
+    ] }) : /* @__PURE__ */ jsxs61("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx67(TextField, { label: "SMTP server", required: true, placeholder: "mail.example.org", ...form.bind("server") }),
+      /* @__PURE__ */ jsx67(
         SelectField,
         {
           label: "Encryption",
@@ -6424,13 +6478,13 @@ function TargetFields(props) {
           ...form.bind("security")
         }
       ),
-      /* @__PURE__ */ jsx66(TextField, { label: "Sender", required: true, type: "email", ...form.bind("from") }),
-      /* @__PURE__ */ jsx66(TextField, { label: "Recipients", required: true, placeholder: "Separated by commas", ...form.bind("to") }),
-      /* @__PURE__ */ jsx66(TextField, { label: "SMTP user", placeholder: "The sender", ...form.bind("user") }),
-      /* @__PURE__ */ jsx66(TextField, { label: "SMTP password", ...secret }),
-      /* @__PURE__ */ jsx66(TextField, { label: "EHLO greeting", placeholder: "The node's full host name", ...form.bind("helo") })
+      /* @__PURE__ */ jsx67(TextField, { label: "Sender", required: true, type: "email", ...form.bind("from") }),
+      /* @__PURE__ */ jsx67(TextField, { label: "Recipients", required: true, placeholder: "Separated by commas", ...form.bind("to") }),
+      /* @__PURE__ */ jsx67(TextField, { label: "SMTP user", placeholder: "The sender", ...form.bind("user") }),
+      /* @__PURE__ */ jsx67(TextField, { label: "SMTP password", ...secret }),
+      /* @__PURE__ */ jsx67(TextField, { label: "EHLO greeting", placeholder: "The node's full host name", ...form.bind("helo") })
     ] }),
-    /* @__PURE__ */ jsx66(PickField, { label: "Events to report", options: EVENTS2, ...form.bind("events") })
+    /* @__PURE__ */ jsx67(PickField, { label: "Events to report", options: EVENTS2, ...form.bind("events") })
   ] });
 }
 var targetsIn = (document2) => document2.value?.notifications ?? {};
@@ -6468,7 +6522,7 @@ function setTarget(document2, kind, name) {
       password: "",
       events: events2
     },
-    form: (form) => /* @__PURE__ */ jsx66(TargetFields, { kind, form, taken, hasSecret: !!stored2.secret }),
+    form: (form) => /* @__PURE__ */ jsx67(TargetFields, { kind, form, taken, hasSecret: !!stored2.secret }),
     valid: (values) => values.events.length > 0 && !taken?.includes(values.name),
     command: (values) => withSecret(!!values.password && secretOf3(values), configSet(CLUSTER, patchOf2(values))),
     run: async (values) => {
@@ -6492,7 +6546,7 @@ function deleteTarget(kind, name) {
 }
 
 // src/screens/settings/notifications.tsx
-import { Fragment as Fragment48, jsx as jsx67, jsxs as jsxs61 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment48, jsx as jsx68, jsxs as jsxs62 } from "./lib-preact-3d10af82.js";
 function targetActions(document2, { name, kind }) {
   const table = kind === "mail" ? "mail" : "webhooks";
   return [
@@ -6517,52 +6571,52 @@ var DELIVERIES = [
     title: "Message",
     wrap: true,
     width: "50%",
-    cell: (it) => /* @__PURE__ */ jsxs61(Fragment48, { children: [
+    cell: (it) => /* @__PURE__ */ jsxs62(Fragment48, { children: [
       it.title,
-      /* @__PURE__ */ jsx67("div", { class: "hint error", children: /* @__PURE__ */ jsx67(Prose, { text: it.error }) })
+      /* @__PURE__ */ jsx68("div", { class: "hint error", children: /* @__PURE__ */ jsx68(Prose, { text: it.error }) })
     ] })
   },
-  { title: "State", cell: ({ state }) => /* @__PURE__ */ jsx67(Status, { state, tone: state === "sent" ? "ok" : void 0 }) },
+  { title: "State", cell: ({ state }) => /* @__PURE__ */ jsx68(Status, { state, tone: state === "sent" ? "ok" : void 0 }) },
   { title: "Target", wideOnly: true, cell: (it) => it.target },
   { title: "From", wideOnly: true, cell: (it) => it.node },
   { title: "Attempts", right: true, wideOnly: true, cell: (it) => it.attempts },
-  { title: "Time", right: true, wideOnly: true, cell: (it) => /* @__PURE__ */ jsx67(Time, { unixMs: it.at_unix_ms }) }
+  { title: "Time", right: true, wideOnly: true, cell: (it) => /* @__PURE__ */ jsx68(Time, { unixMs: it.at_unix_ms }) }
 ];
 function Notifications() {
   const resource = useResource("/notifications", { everyMs: 1e4 });
   const document2 = useDocument(CLUSTER).data;
   const deliveries = resource.data?.deliveries ?? [];
   const columns5 = [
-    { title: "Name", cell: (it) => /* @__PURE__ */ jsx67("span", { class: "name", children: it.name }) },
+    { title: "Name", cell: (it) => /* @__PURE__ */ jsx68("span", { class: "name", children: it.name }) },
     { title: "Type", wideOnly: true, cell: (it) => capitalize(it.kind) },
     { title: "Destination", wrap: true, cell: (it) => it.destination },
-    { title: "Events", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx67(Tags, { tags: it.events }) },
+    { title: "Events", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx68(Tags, { tags: it.events }) },
     actionColumn(
       (it) => it.name,
       (it) => targetActions(document2, it)
     )
   ];
-  return /* @__PURE__ */ jsxs61(Fragment48, { children: [
-    /* @__PURE__ */ jsx67(
+  return /* @__PURE__ */ jsxs62(Fragment48, { children: [
+    /* @__PURE__ */ jsx68(
       Card,
       {
         title: "Targets",
         description: "Where fencing, failed tasks and a degraded state are reported.",
         flush: true,
-        actions: document2 && /* @__PURE__ */ jsx67(ActionBar, { actions: [setTarget(document2, "webhooks"), setTarget(document2, "mail")] }),
-        children: /* @__PURE__ */ jsx67(Loaded, { from: resource, children: ({ targets }) => /* @__PURE__ */ jsx67(
+        actions: document2 && /* @__PURE__ */ jsx68(ActionBar, { actions: [setTarget(document2, "webhooks"), setTarget(document2, "mail")] }),
+        children: /* @__PURE__ */ jsx68(Loaded, { from: resource, children: ({ targets }) => /* @__PURE__ */ jsx68(
           Table,
           {
             label: "Targets",
             rows: targets,
             columns: columns5,
             rowKey: (it) => it.name,
-            empty: /* @__PURE__ */ jsx67(Empty, { icon: Bell, title: "Nobody is notified", children: "Add a webhook or mail recipients, to hear of a failure when it happens." })
+            empty: /* @__PURE__ */ jsx68(Empty, { icon: Bell, title: "Nobody is notified", children: "Add a webhook or mail recipients, to hear of a failure when it happens." })
           }
         ) })
       }
     ),
-    deliveries.length > 0 && /* @__PURE__ */ jsx67(Card, { title: "Recent deliveries", flush: true, children: /* @__PURE__ */ jsx67(
+    deliveries.length > 0 && /* @__PURE__ */ jsx68(Card, { title: "Recent deliveries", flush: true, children: /* @__PURE__ */ jsx68(
       Table,
       {
         label: "Recent deliveries",
@@ -6576,7 +6630,7 @@ function Notifications() {
 
 // src/screens/settings/registries.tsx
 import { ContainerIcon, Pencil as Pencil9, Plus as Plus9, Trash2 as Trash210 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment49, jsx as jsx68, jsxs as jsxs62 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment49, jsx as jsx69, jsxs as jsxs63 } from "./lib-preact-3d10af82.js";
 var TRUST = [
   { value: "node", label: "The node's CAs" },
   { value: "own", label: "Its own CA" },
@@ -6598,8 +6652,8 @@ var set = (taken, present) => action({
     ca: "",
     shared: present?.shared ?? false
   },
-  form: ({ bind, values }) => /* @__PURE__ */ jsxs62(Fragment49, { children: [
-    /* @__PURE__ */ jsx68(
+  form: ({ bind, values }) => /* @__PURE__ */ jsxs63(Fragment49, { children: [
+    /* @__PURE__ */ jsx69(
       TextField,
       {
         label: "Host",
@@ -6610,8 +6664,8 @@ var set = (taken, present) => action({
         ...bind("host")
       }
     ),
-    /* @__PURE__ */ jsx68(TextField, { label: "User", placeholder: "Anonymous", ...bind("user") }),
-    values.user.trim() && /* @__PURE__ */ jsx68(
+    /* @__PURE__ */ jsx69(TextField, { label: "User", placeholder: "Anonymous", ...bind("user") }),
+    values.user.trim() && /* @__PURE__ */ jsx69(
       TextField,
       {
         label: "Password or token",
@@ -6621,7 +6675,7 @@ var set = (taken, present) => action({
         ...bind("password")
       }
     ),
-    /* @__PURE__ */ jsx68(
+    /* @__PURE__ */ jsx69(
       SelectField,
       {
         label: "Certificate",
@@ -6630,8 +6684,8 @@ var set = (taken, present) => action({
         ...bind("trust")
       }
     ),
-    values.trust === "own" && /* @__PURE__ */ jsx68(TextField, { label: "CA in PEM format", required: true, rows: 4, mono: true, ...bind("ca") }),
-    /* @__PURE__ */ jsx68(CheckField, { label: "Users who have only grants may pull from it", ...bind("shared") })
+    values.trust === "own" && /* @__PURE__ */ jsx69(TextField, { label: "CA in PEM format", required: true, rows: 4, mono: true, ...bind("ca") }),
+    /* @__PURE__ */ jsx69(CheckField, { label: "Users who have only grants may pull from it", ...bind("shared") })
   ] }),
   valid: (values) => !!present || !taken.some(({ host }) => host === values.host.trim()),
   command: ({ host, user: user2, trust, ca, shared }) => {
@@ -6667,7 +6721,7 @@ function Registries() {
   const resource = useResource("/registries", { everyMs: 3e4 });
   const all = resource.data?.registries ?? [];
   const columns5 = [
-    { title: "Host", wrap: true, cell: (it) => /* @__PURE__ */ jsx68("span", { class: "name", children: it.host }) },
+    { title: "Host", wrap: true, cell: (it) => /* @__PURE__ */ jsx69("span", { class: "name", children: it.host }) },
     { title: "User", cell: (it) => it.user || "Anonymous" },
     { title: "Certificate", wideOnly: true, cell: (it) => TRUST.find(({ value }) => value === trustOf(it))?.label },
     { title: "Shared", wideOnly: true, cell: (it) => it.shared ? "Yes" : "No" },
@@ -6676,21 +6730,21 @@ function Registries() {
       (it) => [set(all, it), remove3(it)]
     )
   ];
-  return /* @__PURE__ */ jsx68(
+  return /* @__PURE__ */ jsx69(
     Card,
     {
       title: "Registries",
       description: "How the nodes pull the OCI images of containers.",
       flush: true,
-      actions: /* @__PURE__ */ jsx68(ActionBar, { actions: [set(all)] }),
-      children: /* @__PURE__ */ jsx68(Loaded, { from: resource, children: ({ registries }) => /* @__PURE__ */ jsx68(
+      actions: /* @__PURE__ */ jsx69(ActionBar, { actions: [set(all)] }),
+      children: /* @__PURE__ */ jsx69(Loaded, { from: resource, children: ({ registries }) => /* @__PURE__ */ jsx69(
         Table,
         {
           label: "Registries",
           rows: registries,
           columns: columns5,
           rowKey: (it) => it.host,
-          empty: /* @__PURE__ */ jsx68(Empty, { icon: ContainerIcon, title: "No registries", children: "Add a registry that needs a password or has its own CA." })
+          empty: /* @__PURE__ */ jsx69(Empty, { icon: ContainerIcon, title: "No registries", children: "Add a registry that needs a password or has its own CA." })
         }
       ) })
     }
@@ -6700,7 +6754,7 @@ function Registries() {
 // src/screens/settings/updates.tsx
 import { CircleArrowUp, RefreshCw as RefreshCw3, X as X4 } from "./lib-lucide-04e4c0bf.js";
 import { useState as useState20 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment50, jsx as jsx69, jsxs as jsxs63 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment50, jsx as jsx70, jsxs as jsxs64 } from "./lib-preact-3d10af82.js";
 var POLL_MS2 = 2e3;
 var REBOOTS = [
   { value: "if-needed", label: "If needed" },
@@ -6715,7 +6769,7 @@ var check2 = (done) => action({
   needs: "Updates.Check",
   description: "Refreshes the package lists of all nodes. Nothing is installed.",
   initial: { reboot: "if-needed" },
-  form: (form) => /* @__PURE__ */ jsx69(SelectField, { label: "Reboot", options: REBOOTS, ...form.bind("reboot") }),
+  form: (form) => /* @__PURE__ */ jsx70(SelectField, { label: "Reboot", options: REBOOTS, ...form.bind("reboot") }),
   command: ({ reboot }) => clusterctl("cluster", "update", "--dry-run", rebootOption(reboot)),
   run: ({ reboot }) => api.post("/cluster/update/check", { reboot }),
   done: (plan, { reboot }) => done({ plan, reboot })
@@ -6731,7 +6785,7 @@ function start({ plan, reboot }, done) {
     when: nodes.length > 0 && plan.obstacles.length === 0,
     description: `Updates ${nodes.join(", ")}, one at a time, and halts at the first failure.`,
     initial: { stop: false },
-    form: (form) => vms2.length > 0 && /* @__PURE__ */ jsx69(CheckField, { label: `Stop ${vms2.join(", ")}`, required: true, ...form.bind("stop") }),
+    form: (form) => vms2.length > 0 && /* @__PURE__ */ jsx70(CheckField, { label: `Stop ${vms2.join(", ")}`, required: true, ...form.bind("stop") }),
     command: () => clusterctl("cluster", "update", "--no-refresh", rebootOption(reboot), vms2.length > 0 && "--stop-vms"),
     run: () => api.post("/cluster/update", { reboot, stop_vms: vms2 }),
     done
@@ -6747,13 +6801,13 @@ var cancel = (done) => action({
   done
 });
 function Packages({ node: { packages, error } }) {
-  if (packages.length === 0) return /* @__PURE__ */ jsx69(Fragment50, { children: error ? "Unknown" : "None" });
-  return /* @__PURE__ */ jsxs63("details", { children: [
-    /* @__PURE__ */ jsxs63("summary", { children: [
+  if (packages.length === 0) return /* @__PURE__ */ jsx70(Fragment50, { children: error ? "Unknown" : "None" });
+  return /* @__PURE__ */ jsxs64("details", { children: [
+    /* @__PURE__ */ jsxs64("summary", { children: [
       packages.length,
       " pending"
     ] }),
-    packages.map(({ name, installed, available }) => /* @__PURE__ */ jsxs63("p", { class: "mono", children: [
+    packages.map(({ name, installed, available }) => /* @__PURE__ */ jsxs64("p", { class: "mono", children: [
       name,
       " ",
       installed || "(new)",
@@ -6763,20 +6817,20 @@ function Packages({ node: { packages, error } }) {
   ] });
 }
 var PENDING = [
-  { title: "Node", cell: (it) => /* @__PURE__ */ jsx69("span", { class: "name", children: it.node }) },
-  { title: "Packages", cell: (it) => /* @__PURE__ */ jsx69(Packages, { node: it }) },
+  { title: "Node", cell: (it) => /* @__PURE__ */ jsx70("span", { class: "name", children: it.node }) },
+  { title: "Packages", cell: (it) => /* @__PURE__ */ jsx70(Packages, { node: it }) },
   { title: "Reboots", cell: (it) => it.reboots ? "Yes" : "No" },
   { title: "Needs a reboot for", wideOnly: true, cell: (it) => it.reboot_reason || "\u2013" }
 ];
 var PROGRESS = [
-  { title: "Node", cell: (it) => /* @__PURE__ */ jsx69("span", { class: "name", children: it.node }) },
-  { title: "Step", cell: (it) => /* @__PURE__ */ jsx69(Status, { state: it.step }) },
+  { title: "Node", cell: (it) => /* @__PURE__ */ jsx70("span", { class: "name", children: it.node }) },
+  { title: "Step", cell: (it) => /* @__PURE__ */ jsx70(Status, { state: it.step }) },
   { title: "Drained", cell: (it) => it.drained ? "Yes" : "No" },
   { title: "Rebooted", wideOnly: true, cell: (it) => it.rebooted ? "Yes" : "No" }
 ];
 function Findings2({ tone, title, lines }) {
   if (lines.length === 0) return null;
-  return /* @__PURE__ */ jsx69(Notice, { tone, title, children: lines.map((line) => /* @__PURE__ */ jsx69("p", { children: /* @__PURE__ */ jsx69(Prose, { text: line }) }, line)) });
+  return /* @__PURE__ */ jsx70(Notice, { tone, title, children: lines.map((line) => /* @__PURE__ */ jsx70("p", { children: /* @__PURE__ */ jsx70(Prose, { text: line }) }, line)) });
 }
 function Pending2({ onStart }) {
   const [checked, setChecked] = useState20();
@@ -6785,45 +6839,45 @@ function Pending2({ onStart }) {
     ({ vm, node, effect: effect2, cause }) => effect2 === "stop" ? `${vm} is off while ${node} reboots: ${cause}` : `${vm} restarts on another node: ${cause}`
   );
   const actions2 = [check2(setChecked), ...checked ? [start(checked, onStart)] : []];
-  return /* @__PURE__ */ jsxs63(Fragment50, { children: [
-    /* @__PURE__ */ jsx69(Findings2, { tone: "danger", title: "The update cannot start", lines: plan?.obstacles ?? [] }),
-    /* @__PURE__ */ jsx69(Findings2, { tone: "warn", title: "These VMs would stop", lines: stops }),
-    /* @__PURE__ */ jsx69(Findings2, { tone: "warn", title: "Warnings", lines: plan?.warnings ?? [] }),
-    /* @__PURE__ */ jsx69(Card, { title: "Pending updates", flush: true, actions: /* @__PURE__ */ jsx69(ActionBar, { actions: actions2 }), children: /* @__PURE__ */ jsx69(
+  return /* @__PURE__ */ jsxs64(Fragment50, { children: [
+    /* @__PURE__ */ jsx70(Findings2, { tone: "danger", title: "The update cannot start", lines: plan?.obstacles ?? [] }),
+    /* @__PURE__ */ jsx70(Findings2, { tone: "warn", title: "These VMs would stop", lines: stops }),
+    /* @__PURE__ */ jsx70(Findings2, { tone: "warn", title: "Warnings", lines: plan?.warnings ?? [] }),
+    /* @__PURE__ */ jsx70(Card, { title: "Pending updates", flush: true, actions: /* @__PURE__ */ jsx70(ActionBar, { actions: actions2 }), children: /* @__PURE__ */ jsx70(
       Table,
       {
         label: "Pending updates",
         rows: plan?.nodes ?? [],
         columns: PENDING,
         rowKey: (it) => it.node,
-        empty: /* @__PURE__ */ jsx69(Empty, { icon: RefreshCw3, title: "Not checked yet" })
+        empty: /* @__PURE__ */ jsx70(Empty, { icon: RefreshCw3, title: "Not checked yet" })
       }
     ) })
   ] });
 }
 function Updates() {
   const resource = useResource("/cluster/update", { everyMs: POLL_MS2 });
-  return /* @__PURE__ */ jsx69(Loaded, { from: resource, children: (update2) => /* @__PURE__ */ jsxs63(Fragment50, { children: [
-    update2.state !== "running" && /* @__PURE__ */ jsx69(Pending2, { onStart: resource.reload }, update2.started_unix_ms),
-    update2.state !== "none" && /* @__PURE__ */ jsxs63(Fragment50, { children: [
-      /* @__PURE__ */ jsxs63(Notice, { tone: toneOf(update2.state), title: `Update: ${update2.state}`, children: [
-        /* @__PURE__ */ jsxs63("p", { children: [
+  return /* @__PURE__ */ jsx70(Loaded, { from: resource, children: (update2) => /* @__PURE__ */ jsxs64(Fragment50, { children: [
+    update2.state !== "running" && /* @__PURE__ */ jsx70(Pending2, { onStart: resource.reload }, update2.started_unix_ms),
+    update2.state !== "none" && /* @__PURE__ */ jsxs64(Fragment50, { children: [
+      /* @__PURE__ */ jsxs64(Notice, { tone: toneOf(update2.state), title: `Update: ${update2.state}`, children: [
+        /* @__PURE__ */ jsxs64("p", { children: [
           "Started ",
-          /* @__PURE__ */ jsx69(Time, { unixMs: update2.started_unix_ms }),
+          /* @__PURE__ */ jsx70(Time, { unixMs: update2.started_unix_ms }),
           " by ",
           update2.user,
           ".",
           update2.waiting_for && ` Waiting for ${update2.waiting_for}.`
         ] }),
-        update2.error && /* @__PURE__ */ jsx69(Prose, { text: capitalize(update2.error) })
+        update2.error && /* @__PURE__ */ jsx70(Prose, { text: capitalize(update2.error) })
       ] }),
-      /* @__PURE__ */ jsx69(
+      /* @__PURE__ */ jsx70(
         Card,
         {
           title: "Progress",
           flush: true,
-          actions: /* @__PURE__ */ jsx69(ActionBar, { actions: update2.state === "running" ? [cancel(resource.reload)] : [] }),
-          children: /* @__PURE__ */ jsx69(Table, { label: "Progress", rows: update2.nodes, columns: PROGRESS, rowKey: (it) => it.node })
+          actions: /* @__PURE__ */ jsx70(ActionBar, { actions: update2.state === "running" ? [cancel(resource.reload)] : [] }),
+          children: /* @__PURE__ */ jsx70(Table, { label: "Progress", rows: update2.nodes, columns: PROGRESS, rowKey: (it) => it.node })
         }
       )
     ] })
@@ -6832,10 +6886,10 @@ function Updates() {
 
 // src/screens/settings/upgrade.tsx
 import { CircleArrowUp as CircleArrowUp2 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment51, jsx as jsx70, jsxs as jsxs64 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment51, jsx as jsx71, jsxs as jsxs65 } from "./lib-preact-3d10af82.js";
 var COLUMNS11 = [
-  { title: "Node", cell: (it) => /* @__PURE__ */ jsx70("span", { class: "name", children: it.name }) },
-  { title: "State", cell: (it) => /* @__PURE__ */ jsx70(Status, { state: it.online ? "online" : "offline" }) },
+  { title: "Node", cell: (it) => /* @__PURE__ */ jsx71("span", { class: "name", children: it.name }) },
+  { title: "State", cell: (it) => /* @__PURE__ */ jsx71(Status, { state: it.online ? "online" : "offline" }) },
   { title: "Version", cell: (it) => it.version || "Unknown" },
   { title: "Highest level", right: true, cell: (it) => it.max_level }
 ];
@@ -6849,35 +6903,33 @@ var finish = ({ level, max_level }) => action({
   command: () => clusterctl("cluster", "upgrade", "finish"),
   run: () => api.post("/cluster/upgrade/finish")
 });
+var nextStep = ({ next_step: step }) => step.startsWith("none: ") ? capitalize(step.replace("none: ", "")) : `Next step: ${step}`;
 function Upgrade() {
   const resource = useResource("/cluster/upgrade", { everyMs: 15e3 });
-  return /* @__PURE__ */ jsx70(Loaded, { from: resource, children: (status2) => /* @__PURE__ */ jsxs64(Fragment51, { children: [
-    /* @__PURE__ */ jsxs64(
+  return /* @__PURE__ */ jsx71(Loaded, { from: resource, children: (status2) => /* @__PURE__ */ jsxs65(Fragment51, { children: [
+    /* @__PURE__ */ jsx71(
       Notice,
       {
         tone: status2.nodes.every((node) => node.max_level === status2.level) ? "ok" : "info",
         title: `The cluster is at feature level ${status2.level}`,
-        children: [
-          "Next step: ",
-          /* @__PURE__ */ jsx70(Prose, { text: status2.next_step })
-        ]
+        children: /* @__PURE__ */ jsx71(Prose, { text: nextStep(status2) })
       }
     ),
-    /* @__PURE__ */ jsx70(
+    /* @__PURE__ */ jsx71(
       Card,
       {
         title: "Releases",
         description: "The tab Updates installs a new release on one node at a time.",
         flush: true,
-        actions: /* @__PURE__ */ jsx70(ActionBar, { actions: [finish(status2)] }),
-        children: /* @__PURE__ */ jsx70(Table, { label: "Releases", rows: status2.nodes, columns: COLUMNS11, rowKey: (it) => it.name })
+        actions: /* @__PURE__ */ jsx71(ActionBar, { actions: [finish(status2)] }),
+        children: /* @__PURE__ */ jsx71(Table, { label: "Releases", rows: status2.nodes, columns: COLUMNS11, rowKey: (it) => it.name })
       }
     )
   ] }) });
 }
 
 // src/screens/settings/page.tsx
-import { Fragment as Fragment52, jsx as jsx71, jsxs as jsxs65 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment52, jsx as jsx72, jsxs as jsxs66 } from "./lib-preact-3d10af82.js";
 var actions = () => [
   editDocument(CLUSTER, { needs: "admin", label: "Edit cluster.toml" }),
   action({
@@ -6888,9 +6940,9 @@ var actions = () => [
     description: "Fence agents, pools, realms and notifications refer to a secret by name. It cannot be read back.",
     confirm: "If a secret has this name already, its value is replaced and lost.",
     initial: { name: "", value: "" },
-    form: (form) => /* @__PURE__ */ jsxs65(Fragment52, { children: [
-      /* @__PURE__ */ jsx71(NameField, { ...form.bind("name") }),
-      /* @__PURE__ */ jsx71(TextField, { label: "Value", required: true, type: "password", autocomplete: "new-password", ...form.bind("value") })
+    form: (form) => /* @__PURE__ */ jsxs66(Fragment52, { children: [
+      /* @__PURE__ */ jsx72(NameField, { ...form.bind("name") }),
+      /* @__PURE__ */ jsx72(TextField, { label: "Value", required: true, type: "password", autocomplete: "new-password", ...form.bind("value") })
     ] }),
     command: ({ name }) => clusterctl("node", "secret", "set", name || "NAME"),
     run: ({ name, value }) => storeSecret(name, value)
@@ -6903,7 +6955,7 @@ var actions = () => [
     description: "Checks that all nodes have identical copies of the configuration.",
     command: () => clusterctl("cluster", "verify"),
     run: () => api.post("/cluster/verify"),
-    result: ({ summary, members }) => /* @__PURE__ */ jsx71(Notice, { tone: members.every(({ outcome: outcome2 }) => outcome2 === "same") ? "ok" : "warn", title: capitalize(summary), children: members.map(({ node, outcome: outcome2, detail }) => /* @__PURE__ */ jsxs65("p", { children: [
+    result: ({ summary, members }) => /* @__PURE__ */ jsx72(Notice, { tone: members.every(({ outcome: outcome2 }) => outcome2 === "same") ? "ok" : "warn", title: capitalize(summary), children: members.map(({ node, outcome: outcome2, detail }) => /* @__PURE__ */ jsxs66("p", { children: [
       node,
       ": ",
       detail || outcome2
@@ -6916,7 +6968,7 @@ var actions = () => [
     needs: "Nodes.DeleteSecret",
     confirm: "Its value is lost for good.",
     initial: { name: "" },
-    form: (form) => /* @__PURE__ */ jsx71(NameField, { ...form.bind("name") }),
+    form: (form) => /* @__PURE__ */ jsx72(NameField, { ...form.bind("name") }),
     command: ({ name }) => clusterctl("node", "secret", "delete", name || "NAME"),
     run: ({ name }) => api.delete(url`/secrets/${name}`)
   })
@@ -6931,16 +6983,16 @@ function SettingsPage({ tab = "" }) {
     { id: "upgrade", label: "Upgrade", View: Upgrade }
   ].map((it) => ({ ...it, href: `/settings${it.id && `/${it.id}`}` }));
   const { id, View } = tabs.find((it) => it.id === tab) ?? { id: "", View: General };
-  return /* @__PURE__ */ jsxs65(Fragment52, { children: [
-    /* @__PURE__ */ jsx71(PageHeader, { title: "Settings", description: "For the whole cluster. Changes take effect at once.", children: /* @__PURE__ */ jsx71(ActionBar, { actions: actions() }) }),
-    /* @__PURE__ */ jsx71(Tabs, { current: id, tabs }),
-    /* @__PURE__ */ jsx71(View, {})
+  return /* @__PURE__ */ jsxs66(Fragment52, { children: [
+    /* @__PURE__ */ jsx72(PageHeader, { title: "Settings", description: "For the whole cluster. Changes take effect at once.", children: /* @__PURE__ */ jsx72(ActionBar, { actions: actions() }) }),
+    /* @__PURE__ */ jsx72(Tabs, { current: id, tabs }),
+    /* @__PURE__ */ jsx72(View, {})
   ] });
 }
 
 // src/screens/storage/create.tsx
 import { Plus as Plus10 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment53, jsx as jsx72, jsxs as jsxs66 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment53, jsx as jsx73, jsxs as jsxs67 } from "./lib-preact-3d10af82.js";
 var required = (key2, label, placeholder) => ({
   key: key2,
   label,
@@ -7085,7 +7137,7 @@ function PoolFields({ form }) {
   const listed2 = useResource(takesDisks(values) && "/node-disks").data?.disks ?? [];
   const disks = listed2.filter(isUnused).map((disk) => `${disk.id} (${disk.node}, ${bytes(disk.size_bytes)})`);
   const hasDisks = diskIds(values).length > 0;
-  const fields = (wanted) => settingsOf(values).filter((setting) => !!setting.advanced === wanted).map(({ key: key2, ...setting }) => /* @__PURE__ */ jsx72(
+  const fields = (wanted) => settingsOf(values).filter((setting) => !!setting.advanced === wanted).map(({ key: key2, ...setting }) => /* @__PURE__ */ jsx73(
     TextField,
     {
       ...setting,
@@ -7097,9 +7149,9 @@ function PoolFields({ form }) {
   ));
   const replicated = values.kind === "replicated";
   const secret = secretOf(values);
-  return /* @__PURE__ */ jsxs66(Fragment53, { children: [
-    /* @__PURE__ */ jsx72(NameField, { taken, ...form.bind("name") }),
-    /* @__PURE__ */ jsx72(
+  return /* @__PURE__ */ jsxs67(Fragment53, { children: [
+    /* @__PURE__ */ jsx73(NameField, { taken, ...form.bind("name") }),
+    /* @__PURE__ */ jsx73(
       SelectField,
       {
         label: "Type",
@@ -7108,7 +7160,7 @@ function PoolFields({ form }) {
         ...form.bind("kind")
       }
     ),
-    values.kind === "lvm" && /* @__PURE__ */ jsx72(
+    values.kind === "lvm" && /* @__PURE__ */ jsx73(
       Segmented,
       {
         label: "Connection",
@@ -7117,7 +7169,7 @@ function PoolFields({ form }) {
         onChange: (how) => form.set({ iscsi: how === "iSCSI" })
       }
     ),
-    replicated ? /* @__PURE__ */ jsx72(
+    replicated ? /* @__PURE__ */ jsx73(
       PickField,
       {
         label: "Nodes that keep copies",
@@ -7125,9 +7177,9 @@ function PoolFields({ form }) {
         options: nodes,
         ...form.bind("nodes")
       }
-    ) : /* @__PURE__ */ jsxs66("div", { class: "grid pairs", children: [
+    ) : /* @__PURE__ */ jsxs67("div", { class: "grid pairs", children: [
       fields(false),
-      secret && /* @__PURE__ */ jsx72(
+      secret && /* @__PURE__ */ jsx73(
         TextField,
         {
           label: secret.label,
@@ -7138,7 +7190,7 @@ function PoolFields({ form }) {
         }
       )
     ] }),
-    (disks.length > 0 || hasDisks) && /* @__PURE__ */ jsx72(
+    (disks.length > 0 || hasDisks) && /* @__PURE__ */ jsx73(
       PickField,
       {
         label: "Empty disks",
@@ -7147,10 +7199,10 @@ function PoolFields({ form }) {
         ...form.bind("disks")
       }
     ),
-    isDirectory(values) && /* @__PURE__ */ jsx72(CheckField, { label: "Create the directory if it is missing", ...form.bind("create") }),
-    fields(true).length > 0 && /* @__PURE__ */ jsxs66(Advanced, { children: [
-      /* @__PURE__ */ jsx72("div", { class: "grid pairs", children: fields(true) }),
-      replicated && /* @__PURE__ */ jsx72(
+    isDirectory(values) && /* @__PURE__ */ jsx73(CheckField, { label: "Create the directory if it is missing", ...form.bind("create") }),
+    fields(true).length > 0 && /* @__PURE__ */ jsxs67(Advanced, { children: [
+      /* @__PURE__ */ jsx73("div", { class: "grid pairs", children: fields(true) }),
+      replicated && /* @__PURE__ */ jsx73(
         CheckField,
         {
           label: "Encrypt the replication",
@@ -7158,7 +7210,7 @@ function PoolFields({ form }) {
           ...form.bind("encrypt")
         }
       ),
-      replicated && /* @__PURE__ */ jsx72(
+      replicated && /* @__PURE__ */ jsx73(
         CheckField,
         {
           label: "Thin disks",
@@ -7186,7 +7238,7 @@ var createPool = ({ preset, stay } = {}) => action({
     create: false,
     ...preset
   },
-  form: (form) => /* @__PURE__ */ jsx72(PoolFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx73(PoolFields, { form }),
   command: (values) => clusterctl(
     ["storage", "create", values.name || "NAME", "--kind", values.kind],
     given(values).map(([key2, text2]) => option(`--${key2.replaceAll("_", "-")}`, text2)),
@@ -7259,7 +7311,7 @@ function transfer(path, header, options3 = {}) {
 }
 
 // src/screens/storage/import.tsx
-import { Fragment as Fragment54, jsx as jsx73, jsxs as jsxs67 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment54, jsx as jsx74, jsxs as jsxs68 } from "./lib-preact-3d10af82.js";
 var IMAGE_KINDS = {
   disk: "Raw disk",
   qcow2: "qcow2 disk",
@@ -7273,9 +7325,9 @@ function ImportFields({ form, progress }) {
   const pools = usePools().data?.pools ?? [];
   const catalogue = useResource(source !== "File" && "/catalogue").data?.images ?? [];
   const now2 = progress.value;
-  return /* @__PURE__ */ jsxs67(Fragment54, { children: [
-    source !== "File" && /* @__PURE__ */ jsx73(Segmented, { label: "Source", options: ["Catalogue", "URL"], ...form.bind("source") }),
-    source === "File" && /* @__PURE__ */ jsx73(Field, { label: "File", required: true, hint: "A disk image or an ISO, also compressed. Disks are converted to raw.", children: (control) => /* @__PURE__ */ jsx73(
+  return /* @__PURE__ */ jsxs68(Fragment54, { children: [
+    source !== "File" && /* @__PURE__ */ jsx74(Segmented, { label: "Source", options: ["Catalogue", "URL"], ...form.bind("source") }),
+    source === "File" && /* @__PURE__ */ jsx74(Field, { label: "File", required: true, hint: "A disk image or an ISO, also compressed. Disks are converted to raw.", children: (control) => /* @__PURE__ */ jsx74(
       "input",
       {
         ...control,
@@ -7284,7 +7336,7 @@ function ImportFields({ form, progress }) {
         onChange: (event) => form.set({ file: event.currentTarget.files?.[0] })
       }
     ) }),
-    source === "Catalogue" && /* @__PURE__ */ jsx73(
+    source === "Catalogue" && /* @__PURE__ */ jsx74(
       SelectField,
       {
         label: "Cloud image",
@@ -7297,7 +7349,7 @@ function ImportFields({ form, progress }) {
         ...form.bind("listed")
       }
     ),
-    source === "URL" && /* @__PURE__ */ jsx73(
+    source === "URL" && /* @__PURE__ */ jsx74(
       TextField,
       {
         label: "URL",
@@ -7308,8 +7360,8 @@ function ImportFields({ form, progress }) {
         ...form.bind("url")
       }
     ),
-    /* @__PURE__ */ jsxs67("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx73(
+    /* @__PURE__ */ jsxs68("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx74(
         SelectField,
         {
           label: "Pool",
@@ -7318,10 +7370,10 @@ function ImportFields({ form, progress }) {
           ...form.bind("pool")
         }
       ),
-      /* @__PURE__ */ jsx73(TextField, { label: "Name", placeholder: "As the source", ...form.bind("name") })
+      /* @__PURE__ */ jsx74(TextField, { label: "Name", placeholder: "As the source", ...form.bind("name") })
     ] }),
-    /* @__PURE__ */ jsxs67(Advanced, { children: [
-      /* @__PURE__ */ jsx73(
+    /* @__PURE__ */ jsxs68(Advanced, { children: [
+      /* @__PURE__ */ jsx74(
         SelectField,
         {
           label: "Type",
@@ -7332,7 +7384,7 @@ function ImportFields({ form, progress }) {
           ...form.bind("kind")
         }
       ),
-      /* @__PURE__ */ jsx73(
+      /* @__PURE__ */ jsx74(
         TextField,
         {
           label: "Expected SHA-256",
@@ -7342,15 +7394,15 @@ function ImportFields({ form, progress }) {
         }
       )
     ] }),
-    now2 && /* @__PURE__ */ jsxs67("div", { class: "field", children: [
-      /* @__PURE__ */ jsxs67("span", { class: "hint", children: [
+    now2 && /* @__PURE__ */ jsxs68("div", { class: "field", children: [
+      /* @__PURE__ */ jsxs68("span", { class: "hint", children: [
         capitalize(now2.step),
         ": ",
         bytes(now2.done_bytes),
         !!now2.total_bytes && ` of ${bytes(now2.total_bytes)}`,
         ". Closing this dialog cancels the import."
       ] }),
-      /* @__PURE__ */ jsx73(Progress, { label: "Import", done: now2.done_bytes, total: now2.total_bytes ?? 0 })
+      /* @__PURE__ */ jsx74(Progress, { label: "Import", done: now2.done_bytes, total: now2.total_bytes ?? 0 })
     ] })
   ] });
 }
@@ -7363,7 +7415,7 @@ function importImage(upload, pool) {
     icon: upload ? Upload : CloudDownload,
     needs: "Imports.ImportImage",
     initial: { source: upload ? "File" : "Catalogue", listed: "", url: "", pool, name: "", kind: "", sha256: "" },
-    form: (form) => /* @__PURE__ */ jsx73(ImportFields, { form, progress }),
+    form: (form) => /* @__PURE__ */ jsx74(ImportFields, { form, progress }),
     command: (values) => clusterctl(
       ["image", "import", sourceOf(values).replace(/^-/, "./-") || values.source.toUpperCase()],
       ["--pool", values.pool || "POOL", option("--name", values.name), option("--kind", values.kind)],
@@ -7388,7 +7440,7 @@ import { HardDrive as HardDrive2, Layers, Trash2 as Trash213 } from "./lib-lucid
 
 // src/screens/storage/images.tsx
 import { Disc3, Trash2 as Trash212 } from "./lib-lucide-04e4c0bf.js";
-import { jsx as jsx74 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx75 } from "./lib-preact-3d10af82.js";
 var deleteImage = ({ pool, name }) => action({
   label: "Delete",
   title: `Delete ${pool}/${name}`,
@@ -7402,12 +7454,12 @@ var deleteImage = ({ pool, name }) => action({
 });
 var kindOf = (image) => IMAGE_KINDS[image.kind] ?? "Unknown";
 var COLUMNS12 = [
-  { title: "Name", sort: (image) => image.name, cell: (image) => /* @__PURE__ */ jsx74("span", { class: "name", children: image.name }) },
+  { title: "Name", sort: (image) => image.name, cell: (image) => /* @__PURE__ */ jsx75("span", { class: "name", children: image.name }) },
   { title: "Type", wideOnly: true, sort: kindOf, cell: kindOf },
   {
     title: "SHA-256",
     wideOnly: true,
-    cell: ({ sha256 }) => /* @__PURE__ */ jsx74("span", { class: "mono muted", title: sha256, children: sha256.slice(0, 16) || "\u2013" })
+    cell: ({ sha256 }) => /* @__PURE__ */ jsx75("span", { class: "mono muted", title: sha256, children: sha256.slice(0, 16) || "\u2013" })
   },
   {
     title: "Size",
@@ -7424,13 +7476,13 @@ var COLUMNS12 = [
 function Images({ pool }) {
   const resource = useResource(url`/images?pool=${pool}`, { everyMs: 3e4 });
   const text2 = query("q").trim().toLowerCase();
-  return /* @__PURE__ */ jsx74(
+  return /* @__PURE__ */ jsx75(
     Card,
     {
       title: "Images and disks",
       flush: true,
-      actions: /* @__PURE__ */ jsx74(SearchBox, { label: "Filter images", value: query("q"), onChange: (to) => setQuery("q", to) }),
-      children: /* @__PURE__ */ jsx74(Loaded, { from: resource, children: ({ images }) => /* @__PURE__ */ jsx74(
+      actions: /* @__PURE__ */ jsx75(SearchBox, { label: "Filter images", value: query("q"), onChange: (to) => setQuery("q", to) }),
+      children: /* @__PURE__ */ jsx75(Loaded, { from: resource, children: ({ images }) => /* @__PURE__ */ jsx75(
         Table,
         {
           label: "Images",
@@ -7438,12 +7490,12 @@ function Images({ pool }) {
           columns: COLUMNS12,
           rowKey: (image) => image.name,
           sortBy: "Name",
-          empty: images.length > 0 ? /* @__PURE__ */ jsx74(Empty, { icon: Disc3, title: "No image matches" }) : /* @__PURE__ */ jsx74(
+          empty: images.length > 0 ? /* @__PURE__ */ jsx75(Empty, { icon: Disc3, title: "No image matches" }) : /* @__PURE__ */ jsx75(
             Empty,
             {
               icon: Disc3,
               title: "This pool is empty",
-              action: importActions(pool).slice(1).map((download2) => /* @__PURE__ */ jsx74(ActionButton, { action: { ...download2, label: "Browse the catalogue" } })),
+              action: importActions(pool).slice(1).map((download2) => /* @__PURE__ */ jsx75(ActionButton, { action: { ...download2, label: "Browse the catalogue" } })),
               children: "Cloud images, ISOs and the disks of VMs appear here."
             }
           )
@@ -7454,7 +7506,7 @@ function Images({ pool }) {
 }
 
 // src/screens/storage/pools.tsx
-import { Fragment as Fragment55, jsx as jsx75, jsxs as jsxs68 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment55, jsx as jsx76, jsxs as jsxs69 } from "./lib-preact-3d10af82.js";
 var editPools = () => editDocument("storage.toml", { needs: "admin" });
 var limitPool = ({ name, settings }) => limitToGrants("pools", name, listOf(settings.grant_tags ?? ""));
 var deletePool = (name) => action({
@@ -7480,36 +7532,45 @@ var convertPool = ({ name, kind, settings, disks }) => action({
   command: () => clusterctl("storage", "convert", name),
   run: () => api.post(url`/pools/${name}/convert`, {})
 });
-var SpaceWarnings = ({ of }) => /* @__PURE__ */ jsx75(Fragment55, { children: [...new Set(of.flatMap((it) => it.space_warnings))].map((warning) => /* @__PURE__ */ jsx75(Notice, { tone: "warn", children: /* @__PURE__ */ jsx75(Prose, { text: capitalize(warning) }) }, warning)) });
+function SpaceWarnings({ of }) {
+  const warnings = [...new Set(of.flatMap((it) => it.space_warnings))];
+  if (warnings.length === 0) return null;
+  return /* @__PURE__ */ jsx76(Notice, { tone: warnings.some(saysFull) ? "danger" : "warn", children: warnings.map((warning) => /* @__PURE__ */ jsx76("p", { children: /* @__PURE__ */ jsx76(Prose, { text: capitalize(warning) }) }, warning)) });
+}
 function Space({ label, of }) {
   const { capacity_bytes: capacity, free_bytes: free = 0, promised_bytes: promised } = of;
-  if (!capacity) return /* @__PURE__ */ jsx75(Fragment55, { children: "\u2013" });
+  if (!capacity) return /* @__PURE__ */ jsx76(Fragment55, { children: "\u2013" });
   const used = capacity - free;
-  return /* @__PURE__ */ jsxs68(Fragment55, { children: [
-    /* @__PURE__ */ jsx75(Meter, { label, value: used, max: capacity, text: `${bytes(used)} of ${bytes(capacity)}` }),
-    /* @__PURE__ */ jsxs68("div", { class: "hint", children: [
+  return /* @__PURE__ */ jsxs69(Fragment55, { children: [
+    /* @__PURE__ */ jsx76(Meter, { label, value: used, max: capacity, text: `${bytes(used)} of ${bytes(capacity)}` }),
+    /* @__PURE__ */ jsxs69("div", { class: "hint", children: [
       promised !== void 0 && `${bytes(promised)} promised (${percent(promised, capacity)})`,
       of.metadata_used_percent !== void 0 && ` \xB7 metadata ${of.metadata_used_percent}% used`
     ] })
   ] });
 }
-var FULL = 0.01;
-function Availability({ of, disks = [] }) {
+function disksIn(state, disks) {
+  const count = disks.filter((disk) => disk.state === state).length;
+  return count > 0 && /* @__PURE__ */ jsx76(Status, { state, label: `${plural(count, "disk")} ${state}` });
+}
+function Availability(props) {
+  const { of, disks = [], fullOnANode } = props;
   const { unavailable, capacity_bytes: capacity = 0, free_bytes: free = 0 } = of;
-  const ofDisks2 = (state) => {
-    const count = disks.filter((disk) => disk.state === state).length;
-    return count > 0 && /* @__PURE__ */ jsx75(Status, { state, label: `${plural(count, "disk")} ${state}` });
-  };
   if (unavailable) {
-    return /* @__PURE__ */ jsx75("span", { title: unavailable, children: /* @__PURE__ */ jsx75(Status, { state: "unavailable" }) });
+    return /* @__PURE__ */ jsx76("span", { title: unavailable, children: /* @__PURE__ */ jsx76(Status, { state: "unavailable" }) });
   }
-  const full = free < FULL * capacity && /* @__PURE__ */ jsx75(Status, { state: "full", tone: "danger" });
-  return ofDisks2("unavailable") || full || ofDisks2("degraded") || /* @__PURE__ */ jsx75(Status, { state: "available" });
+  const fullHere = 100 * free < (100 - FULL_PERCENT) * capacity;
+  const label = fullHere ? "Full" : "Full on a node";
+  const full = (fullHere || fullOnANode) && /* @__PURE__ */ jsx76(Status, { state: "full", tone: "danger", label });
+  return disksIn("unavailable", disks) || full || disksIn("degraded", disks) || /* @__PURE__ */ jsx76(Status, { state: "available" });
 }
 function PoolState({ pool }) {
   const listed2 = useResource(pool.kind === "replicated" && "/disks", { everyMs: 15e3 });
-  if (pool.kind === "replicated" && !listed2.data && !listed2.error) return /* @__PURE__ */ jsx75(Fragment55, { children: "\u2013" });
-  return /* @__PURE__ */ jsx75(Availability, { of: pool, disks: listed2.data?.disks.filter(({ image }) => image.startsWith(`${pool.name}/`)) });
+  const findings2 = useHa().data?.findings ?? [];
+  const full = findings2.some((it) => it.kind === "pool-full" && it.subject === pool.name && saysFull(it.text));
+  if (pool.kind === "replicated" && !listed2.data && !listed2.error) return /* @__PURE__ */ jsx76(Fragment55, { children: "\u2013" });
+  const disks = listed2.data?.disks.filter(({ image }) => image.startsWith(`${pool.name}/`));
+  return /* @__PURE__ */ jsx76(Availability, { of: pool, disks, fullOnANode: full });
 }
 function locationOf(pool) {
   if (pool.share) return `//${pool.server}/${pool.share}${pool.subdir}`;
@@ -7526,12 +7587,12 @@ var POOLS = [
   {
     title: "Pool",
     sort: (pool) => pool.name,
-    cell: ({ name }) => /* @__PURE__ */ jsx75("a", { class: "name", href: url`/storage/${name}`, children: name })
+    cell: ({ name }) => /* @__PURE__ */ jsx76("a", { class: "name", href: url`/storage/${name}`, children: name })
   },
-  { title: "State", cell: (pool) => /* @__PURE__ */ jsx75(PoolState, { pool }) },
+  { title: "State", cell: (pool) => /* @__PURE__ */ jsx76(PoolState, { pool }) },
   { title: "Type", wideOnly: true, sort: kindOf2, cell: kindOf2 },
-  { title: "Location", wideOnly: true, wrap: true, cell: (pool) => /* @__PURE__ */ jsx75("span", { class: "mono", children: locationOf(pool) }) },
-  { title: "Used", wideOnly: true, width: "28%", cell: (pool) => /* @__PURE__ */ jsx75(Space, { label: `Use of ${pool.name}`, of: pool }) },
+  { title: "Location", wideOnly: true, wrap: true, cell: (pool) => /* @__PURE__ */ jsx76("span", { class: "mono", children: locationOf(pool) }) },
+  { title: "Used", wideOnly: true, width: "28%", cell: (pool) => /* @__PURE__ */ jsx76(Space, { label: `Use of ${pool.name}`, of: pool }) },
   {
     title: "Free",
     right: true,
@@ -7546,13 +7607,13 @@ var POOLS = [
 function PoolList() {
   const resource = usePools();
   const [only, second] = resource.data?.pools ?? [];
-  return /* @__PURE__ */ jsxs68(Fragment55, { children: [
-    /* @__PURE__ */ jsx75(
+  return /* @__PURE__ */ jsxs69(Fragment55, { children: [
+    /* @__PURE__ */ jsx76(
       PageHeader,
       {
         title: "Storage",
         description: `Pools hold disks, cloud images and ISOs. The figures are those that ${session.value?.node ?? "this node"} sees.`,
-        children: /* @__PURE__ */ jsx75(
+        children: /* @__PURE__ */ jsx76(
           ActionBar,
           {
             primary: true,
@@ -7562,8 +7623,8 @@ function PoolList() {
         )
       }
     ),
-    /* @__PURE__ */ jsx75(SpaceWarnings, { of: resource.data?.pools ?? [] }),
-    /* @__PURE__ */ jsx75(Card, { flush: true, children: /* @__PURE__ */ jsx75(Loaded, { from: resource, children: ({ pools }) => /* @__PURE__ */ jsx75(
+    resource.data?.pools.map((pool) => /* @__PURE__ */ jsx76(SpaceWarnings, { of: [pool] }, pool.name)),
+    /* @__PURE__ */ jsx76(Card, { flush: true, children: /* @__PURE__ */ jsx76(Loaded, { from: resource, children: ({ pools }) => /* @__PURE__ */ jsx76(
       Table,
       {
         label: "Pools",
@@ -7572,7 +7633,7 @@ function PoolList() {
         rowKey: (pool) => pool.name,
         href: (pool) => url`/storage/${pool.name}`,
         sortBy: "Pool",
-        empty: /* @__PURE__ */ jsx75(Empty, { icon: HardDrive2, title: "No pools yet", children: "VMs need a pool for their disks. A replicated pool needs only the nodes' own disks." })
+        empty: /* @__PURE__ */ jsx76(Empty, { icon: HardDrive2, title: "No pools yet", children: "VMs need a pool for their disks. A replicated pool needs only the nodes' own disks." })
       }
     ) }) })
   ] });
@@ -7580,28 +7641,31 @@ function PoolList() {
 var NODES2 = [
   {
     title: "Node",
-    cell: ({ node }) => /* @__PURE__ */ jsx75("a", { class: "name", href: url`/nodes/${node}`, children: node })
+    cell: ({ node }) => /* @__PURE__ */ jsx76("a", { class: "name", href: url`/nodes/${node}`, children: node })
   },
-  { title: "State", cell: (node) => /* @__PURE__ */ jsx75(Availability, { of: node }) },
+  { title: "State", cell: (node) => /* @__PURE__ */ jsx76(Availability, { of: node }) },
   {
     title: "Used",
     wrap: true,
     width: "60%",
-    cell: (node) => node.unavailable ? /* @__PURE__ */ jsx75(Prose, { text: capitalize(node.unavailable) }) : /* @__PURE__ */ jsx75(Space, { label: `Use on ${node.node}`, of: node })
+    cell: (node) => node.unavailable ? /* @__PURE__ */ jsx76(Prose, { text: capitalize(node.unavailable) }) : /* @__PURE__ */ jsx76(Space, { label: `Use on ${node.node}`, of: node })
   }
 ];
 function PoolPage({ name }) {
   const resource = useResource(url`/pools/${name}`, { everyMs: 1e4 });
   const pool = resource.data;
-  return /* @__PURE__ */ jsxs68(Fragment55, { children: [
-    /* @__PURE__ */ jsx75(
+  return /* @__PURE__ */ jsxs69(Fragment55, { children: [
+    /* @__PURE__ */ jsx76(
       PageHeader,
       {
         title: name,
         back: { label: "Storage", href: "/storage" },
-        badges: pool && /* @__PURE__ */ jsx75(Badge, { children: kindOf2(pool) }),
+        badges: pool && /* @__PURE__ */ jsxs69(Fragment55, { children: [
+          disksIn("unavailable", pool.disks) || disksIn("degraded", pool.disks),
+          /* @__PURE__ */ jsx76(Badge, { children: kindOf2(pool) })
+        ] }),
         description: pool && KINDS6[pool.kind]?.hint,
-        children: pool && /* @__PURE__ */ jsx75(
+        children: pool && /* @__PURE__ */ jsx76(
           ActionBar,
           {
             primary: true,
@@ -7610,11 +7674,11 @@ function PoolPage({ name }) {
         )
       }
     ),
-    /* @__PURE__ */ jsx75(Loaded, { from: resource, children: (pool2) => /* @__PURE__ */ jsxs68(Fragment55, { children: [
-      /* @__PURE__ */ jsx75(SpaceWarnings, { of: pool2.nodes }),
-      /* @__PURE__ */ jsxs68("div", { class: "split", children: [
-        /* @__PURE__ */ jsx75(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx75(Table, { label: "Nodes", rows: pool2.nodes, columns: NODES2, rowKey: ({ node }) => node }) }),
-        /* @__PURE__ */ jsx75(Card, { title: "Settings", children: /* @__PURE__ */ jsx75(
+    /* @__PURE__ */ jsx76(Loaded, { from: resource, children: (pool2) => /* @__PURE__ */ jsxs69(Fragment55, { children: [
+      /* @__PURE__ */ jsx76(SpaceWarnings, { of: pool2.nodes }),
+      /* @__PURE__ */ jsxs69("div", { class: "split", children: [
+        /* @__PURE__ */ jsx76(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx76(Table, { label: "Nodes", rows: pool2.nodes, columns: NODES2, rowKey: ({ node }) => node }) }),
+        /* @__PURE__ */ jsx76(Card, { title: "Settings", children: /* @__PURE__ */ jsx76(
           Facts,
           {
             items: [
@@ -7625,20 +7689,20 @@ function PoolPage({ name }) {
           }
         ) })
       ] }),
-      pool2.disks.length > 0 && /* @__PURE__ */ jsx75(Copies, { pool: pool2 }),
-      /* @__PURE__ */ jsx75(Images, { pool: name })
+      pool2.disks.length > 0 && /* @__PURE__ */ jsx76(Copies, { pool: pool2 }),
+      /* @__PURE__ */ jsx76(Images, { pool: name })
     ] }) })
   ] });
 }
 
 // src/screens/overview/capacity.tsx
 import { Cpu as Cpu2, HardDrive as HardDrive3, MemoryStick as MemoryStick2, Monitor as Monitor3 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment56, jsx as jsx76, jsxs as jsxs69 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment56, jsx as jsx77, jsxs as jsxs70 } from "./lib-preact-3d10af82.js";
 function VmCount({ vms: vms2 }) {
-  const machines = vms2?.filter((vm) => !vm.template) ?? [];
-  const running = machines.filter((vm) => vm.phase === "started" || vm.phase === "migrating");
+  const machines = useMarkedVms(vms2)?.filter((vm) => !vm.template) ?? [];
+  const running = machines.filter((vm) => !vm.unconfirmed && (vm.phase === "started" || vm.phase === "migrating"));
   const stopped = machines.filter((vm) => vm.phase === "stopped");
-  return /* @__PURE__ */ jsx76(
+  return /* @__PURE__ */ jsx77(
     Stat,
     {
       label: "Running VMs",
@@ -7646,7 +7710,7 @@ function VmCount({ vms: vms2 }) {
       href: "/vms",
       value: vms2 ? running.length.toLocaleString("en") : "\u2013",
       unit: vms2 && `of ${machines.length.toLocaleString("en")}`,
-      children: vms2 && /* @__PURE__ */ jsxs69("p", { class: "hint", children: [
+      children: vms2 && /* @__PURE__ */ jsxs70("p", { class: "hint", children: [
         machines.filter((vm) => vm.ha).length,
         " with HA \xB7 ",
         stopped.length,
@@ -7657,13 +7721,13 @@ function VmCount({ vms: vms2 }) {
 }
 function Share(props) {
   const { used, total, format } = props;
-  return /* @__PURE__ */ jsx76(
+  return /* @__PURE__ */ jsx77(
     Stat,
     {
       ...props,
       value: total === 0 && used === 0 ? "\u2013" : format(used),
       unit: total === void 0 ? "no limit" : total > 0 ? `of ${format(total)}` : "",
-      children: !!total && /* @__PURE__ */ jsx76(Meter, { label: props.label, value: used, max: total })
+      children: !!total && /* @__PURE__ */ jsx77(Meter, { label: props.label, value: used, max: total })
     }
   );
 }
@@ -7677,8 +7741,8 @@ function ClusterCapacity({ nodes, pools }) {
   const busy = sum(reporting, (node) => node.usage?.cpu_milli ?? 0) / 1e3;
   const distinct = distinctSpaces(pools);
   const space = sum(distinct, (pool) => pool.capacity_bytes ?? 0);
-  return /* @__PURE__ */ jsxs69(Fragment56, { children: [
-    /* @__PURE__ */ jsx76(
+  return /* @__PURE__ */ jsxs70(Fragment56, { children: [
+    /* @__PURE__ */ jsx77(
       Stat,
       {
         label: "CPU",
@@ -7686,10 +7750,10 @@ function ClusterCapacity({ nodes, pools }) {
         href: "/nodes",
         value: cpus ? percent(busy, cpus) : "\u2013",
         unit: cpus ? `of ${plural(cpus, "CPU")}` : "",
-        children: cpus > 0 && /* @__PURE__ */ jsx76(Meter, { label: "CPU", value: busy, max: cpus, text: "" })
+        children: cpus > 0 && /* @__PURE__ */ jsx77(Meter, { label: "CPU", value: busy, max: cpus, text: "" })
       }
     ),
-    /* @__PURE__ */ jsx76(
+    /* @__PURE__ */ jsx77(
       Share,
       {
         label: "Memory",
@@ -7700,7 +7764,7 @@ function ClusterCapacity({ nodes, pools }) {
         total: sum(reporting, (node) => node.memory_bytes)
       }
     ),
-    /* @__PURE__ */ jsx76(
+    /* @__PURE__ */ jsx77(
       Share,
       {
         label: "Storage",
@@ -7714,9 +7778,9 @@ function ClusterCapacity({ nodes, pools }) {
   ] });
 }
 function QuotaUse({ quota, used }) {
-  return /* @__PURE__ */ jsxs69(Fragment56, { children: [
-    /* @__PURE__ */ jsx76(Share, { label: "vCPU quota", icon: Cpu2, format: String, used: used?.cpus ?? 0, total: quota.cpus }),
-    /* @__PURE__ */ jsx76(
+  return /* @__PURE__ */ jsxs70(Fragment56, { children: [
+    /* @__PURE__ */ jsx77(Share, { label: "vCPU quota", icon: Cpu2, format: String, used: used?.cpus ?? 0, total: quota.cpus }),
+    /* @__PURE__ */ jsx77(
       Share,
       {
         label: "Memory quota",
@@ -7726,37 +7790,34 @@ function QuotaUse({ quota, used }) {
         total: quota.memory_bytes
       }
     ),
-    /* @__PURE__ */ jsx76(Share, { label: "Disk quota", icon: HardDrive3, format: bytes, used: used?.disk_bytes ?? 0, total: quota.disk_bytes })
+    /* @__PURE__ */ jsx77(Share, { label: "Disk quota", icon: HardDrive3, format: bytes, used: used?.disk_bytes ?? 0, total: quota.disk_bytes })
   ] });
 }
 var COLUMNS13 = [
   {
     title: "Node",
-    cell: (node) => /* @__PURE__ */ jsxs69("span", { class: "row", children: [
-      /* @__PURE__ */ jsx76("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
-      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx76(Badge, { children: "Leader" })
+    cell: (node) => /* @__PURE__ */ jsxs70("span", { class: "row", children: [
+      /* @__PURE__ */ jsx77("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
+      /* @__PURE__ */ jsx77(LeaderBadge, { node })
     ] })
   },
-  {
-    title: "State",
-    cell: (node) => /* @__PURE__ */ jsx76(Status, { state: node.draining && node.state === "online" ? "draining" : node.state })
-  },
+  { title: "State", cell: (node) => /* @__PURE__ */ jsx77(NodeState, { node }) },
   {
     title: "CPU",
     width: "24%",
     wideOnly: true,
-    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx76(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
+    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx77(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
   },
   {
     title: "Memory",
     width: "24%",
     wideOnly: true,
-    cell: ({ name, usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx76(Meter, { label: `Memory of ${name}`, value: usage.memory_used_bytes, max: memory_bytes }) : "\u2013"
+    cell: ({ name, usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx77(Meter, { label: `Memory of ${name}`, value: usage.memory_used_bytes, max: memory_bytes }) : "\u2013"
   },
   { title: "VMs", right: true, cell: (node) => node.vms.length }
 ];
 function NodeTable({ nodes }) {
-  return /* @__PURE__ */ jsx76(
+  return /* @__PURE__ */ jsx77(
     Table,
     {
       label: "Nodes",
@@ -7776,7 +7837,7 @@ import { useEffect as useEffect17, useState as useState21 } from "./lib-preact-3
 import { KeyRound as KeyRound3, Plus as Plus11, Trash2 as Trash214 } from "./lib-lucide-04e4c0bf.js";
 
 // src/screens/users/rights.tsx
-import { Fragment as Fragment57, jsx as jsx77, jsxs as jsxs70 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment57, jsx as jsx78, jsxs as jsxs71 } from "./lib-preact-3d10af82.js";
 var GIB = 2 ** 30;
 var useGroups = () => useResource(can("Users.ListGroups") && "/groups");
 var rightsOf = (settings) => ({
@@ -7819,8 +7880,8 @@ function RightsFields({ value: rights2, onChange }) {
     value: rights2[key2],
     onChange: (value) => onChange({ ...rights2, [key2]: value })
   });
-  return /* @__PURE__ */ jsxs70(Fragment57, { children: [
-    /* @__PURE__ */ jsx77(
+  return /* @__PURE__ */ jsxs71(Fragment57, { children: [
+    /* @__PURE__ */ jsx78(
       SelectField,
       {
         label: "Role on the whole cluster",
@@ -7829,7 +7890,7 @@ function RightsFields({ value: rights2, onChange }) {
         ...bind("role")
       }
     ),
-    /* @__PURE__ */ jsx77(
+    /* @__PURE__ */ jsx78(
       RowsField,
       {
         label: "Grants",
@@ -7837,9 +7898,9 @@ function RightsFields({ value: rights2, onChange }) {
         hint: "A role on some VMs only. The operator of a tag can also create VMs with it.",
         blank: { role: "operator", on: "tag", name: "" },
         ...bind("grants"),
-        children: (bind2, grant) => /* @__PURE__ */ jsxs70(Fragment57, { children: [
-          /* @__PURE__ */ jsx77(SelectField, { label: "Granted role", options: ROLES2.slice(1, 3), ...bind2("role") }),
-          /* @__PURE__ */ jsx77(
+        children: (bind2, grant) => /* @__PURE__ */ jsxs71(Fragment57, { children: [
+          /* @__PURE__ */ jsx78(SelectField, { label: "Granted role", options: ROLES2.slice(1, 3), ...bind2("role") }),
+          /* @__PURE__ */ jsx78(
             SelectField,
             {
               label: "On",
@@ -7850,34 +7911,34 @@ function RightsFields({ value: rights2, onChange }) {
               ...bind2("on")
             }
           ),
-          /* @__PURE__ */ jsx77(TextField, { label: grant.on === "vm" ? "VM" : "Tag", required: true, ...bind2("name") })
+          /* @__PURE__ */ jsx78(TextField, { label: grant.on === "vm" ? "VM" : "Tag", required: true, ...bind2("name") })
         ] })
       }
     ),
-    /* @__PURE__ */ jsx77(Fieldset, { label: "Quota", hint: "Totals over the VMs that the operator grants cover.", children: /* @__PURE__ */ jsxs70("div", { class: "grid triples", children: [
-      /* @__PURE__ */ jsx77(NumberField, { label: "vCPUs", min: 0, placeholder: "No limit", ...bind("cpus") }),
-      /* @__PURE__ */ jsx77(NumberField, { label: "Memory (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("memory") }),
-      /* @__PURE__ */ jsx77(NumberField, { label: "Disk (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("disk") })
+    /* @__PURE__ */ jsx78(Fieldset, { label: "Quota", hint: "Totals over the VMs that the operator grants cover.", children: /* @__PURE__ */ jsxs71("div", { class: "grid triples", children: [
+      /* @__PURE__ */ jsx78(NumberField, { label: "vCPUs", min: 0, placeholder: "No limit", ...bind("cpus") }),
+      /* @__PURE__ */ jsx78(NumberField, { label: "Memory (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("memory") }),
+      /* @__PURE__ */ jsx78(NumberField, { label: "Disk (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("disk") })
     ] }) })
   ] });
 }
 function Role({ role }) {
-  if (!role) return /* @__PURE__ */ jsx77("span", { class: "muted", children: "None" });
-  return /* @__PURE__ */ jsx77(Badge, { tone: role === "admin" ? "info" : "neutral", children: capitalize(role) });
+  if (!role) return /* @__PURE__ */ jsx78("span", { class: "muted", children: "None" });
+  return /* @__PURE__ */ jsx78(Badge, { tone: role === "admin" ? "info" : "neutral", children: capitalize(role) });
 }
-var Names = ({ names }) => names.length > 0 ? /* @__PURE__ */ jsx77(Tags, { tags: names }) : /* @__PURE__ */ jsx77("span", { class: "muted", children: "None" });
-var Grants = ({ grants = [] }) => /* @__PURE__ */ jsx77(Names, { names: grants.map(({ role, vm, tag }) => `${role} of ${vm ? `VM ${vm}` : `tag ${tag}`}`) });
+var Names = ({ names }) => names.length > 0 ? /* @__PURE__ */ jsx78(Tags, { tags: names }) : /* @__PURE__ */ jsx78("span", { class: "muted", children: "None" });
+var Grants = ({ grants = [] }) => /* @__PURE__ */ jsx78(Names, { names: grants.map(({ role, vm, tag }) => `${role} of ${vm ? `VM ${vm}` : `tag ${tag}`}`) });
 function QuotaText({ quota }) {
   const limits = [
     quota?.cpus !== void 0 && plural(quota.cpus, "vCPU"),
     quota?.memory_bytes !== void 0 && `${bytes(quota.memory_bytes)} memory`,
     quota?.disk_bytes !== void 0 && `${bytes(quota.disk_bytes)} disk`
   ].filter(Boolean);
-  return limits.length > 0 ? /* @__PURE__ */ jsx77(Fragment57, { children: limits.join(", ") }) : /* @__PURE__ */ jsx77("span", { class: "muted", children: "No limit" });
+  return limits.length > 0 ? /* @__PURE__ */ jsx78(Fragment57, { children: limits.join(", ") }) : /* @__PURE__ */ jsx78("span", { class: "muted", children: "No limit" });
 }
 
 // src/screens/users/tokens.tsx
-import { Fragment as Fragment58, jsx as jsx78, jsxs as jsxs71 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment58, jsx as jsx79, jsxs as jsxs72 } from "./lib-preact-3d10af82.js";
 var shortName = (user2) => user2.replace(/@local$/, "");
 var LIFETIMES2 = [
   ...["7", "30", "90", "365"].map((days) => ({ value: days, label: `In ${days} days` })),
@@ -7889,8 +7950,8 @@ var createToken = (user2) => action({
   icon: Plus11,
   needs: "Users.CreateToken",
   initial: { name: "", description: "", role: "", days: "90" },
-  form: (form) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
-    /* @__PURE__ */ jsx78(
+  form: (form) => /* @__PURE__ */ jsxs72(Fragment58, { children: [
+    /* @__PURE__ */ jsx79(
       TextField,
       {
         label: "Name",
@@ -7900,9 +7961,9 @@ var createToken = (user2) => action({
         ...form.bind("name")
       }
     ),
-    /* @__PURE__ */ jsx78(TextField, { label: "Description", placeholder: "What the token is for", ...form.bind("description") }),
-    /* @__PURE__ */ jsxs71("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx78(
+    /* @__PURE__ */ jsx79(TextField, { label: "Description", placeholder: "What the token is for", ...form.bind("description") }),
+    /* @__PURE__ */ jsxs72("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx79(
         SelectField,
         {
           label: "Rights",
@@ -7914,7 +7975,7 @@ var createToken = (user2) => action({
           ...form.bind("role")
         }
       ),
-      /* @__PURE__ */ jsx78(SelectField, { label: "Expires", options: LIFETIMES2, ...form.bind("days") })
+      /* @__PURE__ */ jsx79(SelectField, { label: "Expires", options: LIFETIMES2, ...form.bind("days") })
     ] })
   ] }),
   command: ({ name, description, role, days }) => clusterctl(
@@ -7922,14 +7983,14 @@ var createToken = (user2) => action({
     [option("--role", role), option("--ttl", days && `${days}d`), option("--description", description)]
   ),
   run: ({ days, ...token2 }) => api.post(url`/users/${user2}/tokens`, { ...token2, ttl_s: 86400 * Number(days) }),
-  result: ({ secret }) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
-    /* @__PURE__ */ jsx78(Notice, { tone: "warn", children: "Copy the secret now. It is not shown again." }),
-    /* @__PURE__ */ jsx78(CodeBlock, { text: secret, copyLabel: "Copy secret" }),
-    /* @__PURE__ */ jsxs71("p", { class: "hint", children: [
+  result: ({ secret }) => /* @__PURE__ */ jsxs72(Fragment58, { children: [
+    /* @__PURE__ */ jsx79(Notice, { tone: "warn", children: "Copy the secret now. It is not shown again." }),
+    /* @__PURE__ */ jsx79(CodeBlock, { text: secret, copyLabel: "Copy secret" }),
+    /* @__PURE__ */ jsxs72("p", { class: "hint", children: [
       "Send it as ",
-      /* @__PURE__ */ jsx78("code", { children: "Authorization: Bearer SECRET" }),
+      /* @__PURE__ */ jsx79("code", { children: "Authorization: Bearer SECRET" }),
       " to ",
-      /* @__PURE__ */ jsx78("code", { children: location.origin + API }),
+      /* @__PURE__ */ jsx79("code", { children: location.origin + API }),
       "."
     ] })
   ] })
@@ -7944,26 +8005,26 @@ var revokeToken = ({ user: user2, name }) => action({
   run: () => api.delete(url`/users/${user2}/tokens/${name}`)
 });
 function Expiry({ unixS }) {
-  if (unixS === 0) return /* @__PURE__ */ jsx78("span", { class: "muted", children: "Never" });
-  return 1e3 * unixS < Date.now() ? /* @__PURE__ */ jsx78(Badge, { tone: "warn", children: "Expired" }) : /* @__PURE__ */ jsx78(Time, { unixMs: 1e3 * unixS });
+  if (unixS === 0) return /* @__PURE__ */ jsx79("span", { class: "muted", children: "Never" });
+  return 1e3 * unixS < Date.now() ? /* @__PURE__ */ jsx79(Badge, { tone: "warn", children: "Expired" }) : /* @__PURE__ */ jsx79(Time, { unixMs: 1e3 * unixS });
 }
 var COLUMNS14 = [
   {
     title: "Token",
     wrap: true,
     sort: (token2) => token2.name,
-    cell: (token2) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
-      /* @__PURE__ */ jsx78("span", { class: "name", children: token2.name }),
-      /* @__PURE__ */ jsx78("div", { class: "hint", children: token2.description })
+    cell: (token2) => /* @__PURE__ */ jsxs72(Fragment58, { children: [
+      /* @__PURE__ */ jsx79("span", { class: "name", children: token2.name }),
+      /* @__PURE__ */ jsx79("div", { class: "hint", children: token2.description })
     ] })
   },
   {
     title: "Rights",
     wideOnly: true,
-    cell: ({ role }) => role ? /* @__PURE__ */ jsx78(Role, { role }) : /* @__PURE__ */ jsx78("span", { class: "muted", children: "As the user" })
+    cell: ({ role }) => role ? /* @__PURE__ */ jsx79(Role, { role }) : /* @__PURE__ */ jsx79("span", { class: "muted", children: "As the user" })
   },
-  { title: "Created", wideOnly: true, cell: (token2) => /* @__PURE__ */ jsx78(Time, { unixMs: 1e3 * token2.created_unix_s }) },
-  { title: "Expires", cell: (token2) => /* @__PURE__ */ jsx78(Expiry, { unixS: token2.expires_unix_s }) },
+  { title: "Created", wideOnly: true, cell: (token2) => /* @__PURE__ */ jsx79(Time, { unixMs: 1e3 * token2.created_unix_s }) },
+  { title: "Expires", cell: (token2) => /* @__PURE__ */ jsx79(Expiry, { unixS: token2.expires_unix_s }) },
   actionColumn(
     (token2) => token2.name,
     (token2) => [revokeToken(token2)]
@@ -7971,7 +8032,7 @@ var COLUMNS14 = [
 ];
 function Tokens({ user: user2 }) {
   const resource = useResource(url`/users/${user2}/tokens`, { everyMs: 3e4 });
-  return /* @__PURE__ */ jsx78(Card, { title: "API tokens", flush: true, actions: /* @__PURE__ */ jsx78(ActionBar, { actions: [createToken(user2)] }), children: /* @__PURE__ */ jsx78(Loaded, { from: resource, children: ({ tokens }) => /* @__PURE__ */ jsx78(
+  return /* @__PURE__ */ jsx79(Card, { title: "API tokens", flush: true, actions: /* @__PURE__ */ jsx79(ActionBar, { actions: [createToken(user2)] }), children: /* @__PURE__ */ jsx79(Loaded, { from: resource, children: ({ tokens }) => /* @__PURE__ */ jsx79(
     Table,
     {
       label: "API tokens",
@@ -7979,13 +8040,13 @@ function Tokens({ user: user2 }) {
       columns: COLUMNS14,
       rowKey: (token2) => token2.name,
       sortBy: "Token",
-      empty: /* @__PURE__ */ jsx78(Empty, { icon: KeyRound3, title: "No tokens", children: "Scripts, Prometheus and Proxmox tools use a token in place of a password." })
+      empty: /* @__PURE__ */ jsx79(Empty, { icon: KeyRound3, title: "No tokens", children: "Scripts, Prometheus and Proxmox tools use a token in place of a password." })
     }
   ) }) });
 }
 
 // src/screens/users/credentials.tsx
-import { Fragment as Fragment59, jsx as jsx79, jsxs as jsxs72 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment59, jsx as jsx80, jsxs as jsxs73 } from "./lib-preact-3d10af82.js";
 var isMe = (user2) => user2 === session.value?.user;
 var PASSWORD_FIELD = { type: "password", autocomplete: "new-password", pattern: ".{8,}" };
 var setPassword = (user2, when) => action({
@@ -7996,8 +8057,8 @@ var setPassword = (user2, when) => action({
   when,
   description: isMe(user2) ? "All your sessions end, so you log in again with the new password. Your passkeys and tokens keep working." : "The user's sessions end. Passkeys and tokens keep working.",
   initial: { current_password: "", password: "", again: "" },
-  form: (form) => /* @__PURE__ */ jsxs72(Fragment59, { children: [
-    isMe(user2) && /* @__PURE__ */ jsx79(
+  form: (form) => /* @__PURE__ */ jsxs73(Fragment59, { children: [
+    isMe(user2) && /* @__PURE__ */ jsx80(
       TextField,
       {
         label: "Current password",
@@ -8006,7 +8067,7 @@ var setPassword = (user2, when) => action({
         ...form.bind("current_password")
       }
     ),
-    /* @__PURE__ */ jsx79(
+    /* @__PURE__ */ jsx80(
       TextField,
       {
         label: "New password",
@@ -8016,7 +8077,7 @@ var setPassword = (user2, when) => action({
         ...form.bind("password")
       }
     ),
-    /* @__PURE__ */ jsx79(
+    /* @__PURE__ */ jsx80(
       TextField,
       {
         label: "Repeat it",
@@ -8033,7 +8094,7 @@ var setPassword = (user2, when) => action({
 });
 function QrCode({ modules }) {
   const squares = modules.flatMap((row, y) => row.map((dark, x) => dark ? `M${x} ${y}h1v1h-1z` : ""));
-  return /* @__PURE__ */ jsx79("svg", { class: "qr", role: "img", "aria-label": "QR code", viewBox: `0 0 ${modules.length} ${modules.length}`, children: /* @__PURE__ */ jsx79("path", { d: squares.join(""), "shape-rendering": "crispEdges" }) });
+  return /* @__PURE__ */ jsx80("svg", { class: "qr", role: "img", "aria-label": "QR code", viewBox: `0 0 ${modules.length} ${modules.length}`, children: /* @__PURE__ */ jsx80("path", { d: squares.join(""), "shape-rendering": "crispEdges" }) });
 }
 function Enrolment({ user: user2, form }) {
   const [modules, setModules] = useState21();
@@ -8044,15 +8105,15 @@ function Enrolment({ user: user2, form }) {
       setModules(encode2(totp.uri, { border: 4 }).data);
     }, setError);
   }, []);
-  return /* @__PURE__ */ jsxs72(Fragment59, { children: [
-    modules ? /* @__PURE__ */ jsxs72("div", { class: "qr-row", children: [
-      /* @__PURE__ */ jsx79(QrCode, { modules }),
-      /* @__PURE__ */ jsxs72("div", { class: "grow stack tight", children: [
-        /* @__PURE__ */ jsx79("p", { children: "Scan the picture with an authenticator app, or give the app this key:" }),
-        /* @__PURE__ */ jsx79(CodeBlock, { text: form.values.secret, copyLabel: "Copy key" })
+  return /* @__PURE__ */ jsxs73(Fragment59, { children: [
+    modules ? /* @__PURE__ */ jsxs73("div", { class: "qr-row", children: [
+      /* @__PURE__ */ jsx80(QrCode, { modules }),
+      /* @__PURE__ */ jsxs73("div", { class: "grow stack tight", children: [
+        /* @__PURE__ */ jsx80("p", { children: "Scan the picture with an authenticator app, or give the app this key:" }),
+        /* @__PURE__ */ jsx80(CodeBlock, { text: form.values.secret, copyLabel: "Copy key" })
       ] })
-    ] }) : error ? /* @__PURE__ */ jsx79(ErrorNotice, { error }) : /* @__PURE__ */ jsx79(Loading, {}),
-    /* @__PURE__ */ jsx79(TextField, { label: "Code from the app", required: true, autocomplete: "one-time-code", ...form.bind("code") })
+    ] }) : error ? /* @__PURE__ */ jsx80(ErrorNotice, { error }) : /* @__PURE__ */ jsx80(Loading, {}),
+    /* @__PURE__ */ jsx80(TextField, { label: "Code from the app", required: true, autocomplete: "one-time-code", ...form.bind("code") })
   ] });
 }
 var enableTotp = (user2, when) => action({
@@ -8063,13 +8124,13 @@ var enableTotp = (user2, when) => action({
   needs: "Users.EnableTotp",
   when,
   initial: { secret: "", code: "" },
-  form: (form) => /* @__PURE__ */ jsx79(Enrolment, { user: user2, form }),
+  form: (form) => /* @__PURE__ */ jsx80(Enrolment, { user: user2, form }),
   valid: ({ secret }) => !!secret,
   command: () => clusterctl("user", "totp", "enable", shortName(user2)),
   run: ({ secret, code }) => api.post(url`/users/${user2}/totp/enable`, { secret, code: code.replace(/\s/g, "") }),
-  result: ({ recovery_codes }) => /* @__PURE__ */ jsxs72(Fragment59, { children: [
-    /* @__PURE__ */ jsx79(Notice, { tone: "warn", title: "Save these recovery codes now", children: "Each one replaces a code from the app once. They are not shown again." }),
-    /* @__PURE__ */ jsx79(CodeBlock, { text: recovery_codes.join("\n"), copyLabel: "Copy recovery codes" })
+  result: ({ recovery_codes }) => /* @__PURE__ */ jsxs73(Fragment59, { children: [
+    /* @__PURE__ */ jsx80(Notice, { tone: "warn", title: "Save these recovery codes now", children: "Each one replaces a code from the app once. They are not shown again." }),
+    /* @__PURE__ */ jsx80(CodeBlock, { text: recovery_codes.join("\n"), copyLabel: "Copy recovery codes" })
   ] })
 });
 var disableTotp = (user2, when) => action({
@@ -8080,7 +8141,7 @@ var disableTotp = (user2, when) => action({
   when,
   confirm: "The password alone is then enough to log in. The recovery codes are deleted.",
   initial: { code: "" },
-  form: (form) => isMe(user2) && /* @__PURE__ */ jsx79(
+  form: (form) => isMe(user2) && /* @__PURE__ */ jsx80(
     TextField,
     {
       label: "Code",
@@ -8096,7 +8157,7 @@ var disableTotp = (user2, when) => action({
 
 // src/screens/users/passkeys.tsx
 import { KeyRound as KeyRound5, Pencil as Pencil10, Plus as Plus12, Trash2 as Trash215 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment60, jsx as jsx80, jsxs as jsxs73 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment60, jsx as jsx81, jsxs as jsxs74 } from "./lib-preact-3d10af82.js";
 var addPasskey = (user2) => action({
   label: "Add passkey",
   icon: Plus12,
@@ -8104,9 +8165,9 @@ var addPasskey = (user2) => action({
   when: isMe(user2) && !!session.value?.can_use_totp,
   description: "A passkey logs you in without your password and code. Your device asks for its PIN or biometrics.",
   initial: { name: "", password: "", code: "" },
-  form: (form) => passkeyObstacle() ? /* @__PURE__ */ jsx80(Notice, { tone: "warn", children: passkeyObstacle() }) : /* @__PURE__ */ jsxs73(Fragment60, { children: [
-    /* @__PURE__ */ jsx80(TextField, { label: "Name", required: true, placeholder: "The device that holds it", ...form.bind("name") }),
-    /* @__PURE__ */ jsx80(
+  form: (form) => passkeyObstacle() ? /* @__PURE__ */ jsx81(Notice, { tone: "warn", children: passkeyObstacle() }) : /* @__PURE__ */ jsxs74(Fragment60, { children: [
+    /* @__PURE__ */ jsx81(TextField, { label: "Name", required: true, placeholder: "The device that holds it", ...form.bind("name") }),
+    /* @__PURE__ */ jsx81(
       TextField,
       {
         label: "Current password",
@@ -8116,7 +8177,7 @@ var addPasskey = (user2) => action({
         ...form.bind("password")
       }
     ),
-    session.value?.totp && /* @__PURE__ */ jsx80(
+    session.value?.totp && /* @__PURE__ */ jsx81(
       TextField,
       {
         label: "Code",
@@ -8143,7 +8204,7 @@ var passkeyActions = ({ user: user2, name }) => [
     icon: Pencil10,
     needs: "Users.RenamePasskey",
     initial: { to: name },
-    form: (form) => /* @__PURE__ */ jsx80(TextField, { label: "Name", required: true, ...form.bind("to") }),
+    form: (form) => /* @__PURE__ */ jsx81(TextField, { label: "Name", required: true, ...form.bind("to") }),
     command: ({ to }) => clusterctl("user", "passkey", "rename", shortName(user2), name, to.trim()),
     run: ({ to }) => api.post(url`/users/${user2}/passkeys/${name}/rename`, { new_name: to.trim() })
   }),
@@ -8162,22 +8223,22 @@ var COLUMNS15 = [
     title: "Passkey",
     wrap: true,
     sort: (passkey) => passkey.name,
-    cell: (passkey) => /* @__PURE__ */ jsxs73(Fragment60, { children: [
-      /* @__PURE__ */ jsx80("span", { class: "name", children: passkey.name }),
-      /* @__PURE__ */ jsx80("div", { class: "hint", children: passkey.synced ? `${passkey.fingerprint}, synced` : passkey.fingerprint })
+    cell: (passkey) => /* @__PURE__ */ jsxs74(Fragment60, { children: [
+      /* @__PURE__ */ jsx81("span", { class: "name", children: passkey.name }),
+      /* @__PURE__ */ jsx81("div", { class: "hint", children: passkey.synced ? `${passkey.fingerprint}, synced` : passkey.fingerprint })
     ] })
   },
   { title: "Domain", wideOnly: true, cell: (passkey) => passkey.domain },
-  { title: "Created", wideOnly: true, cell: (passkey) => /* @__PURE__ */ jsx80(Time, { unixMs: 1e3 * passkey.created_unix_s }) },
+  { title: "Created", wideOnly: true, cell: (passkey) => /* @__PURE__ */ jsx81(Time, { unixMs: 1e3 * passkey.created_unix_s }) },
   {
     title: "Last used",
-    cell: ({ last_used_unix_s }) => last_used_unix_s ? /* @__PURE__ */ jsx80(Time, { unixMs: 1e3 * last_used_unix_s }) : /* @__PURE__ */ jsx80("span", { class: "muted", children: "Never" })
+    cell: ({ last_used_unix_s }) => last_used_unix_s ? /* @__PURE__ */ jsx81(Time, { unixMs: 1e3 * last_used_unix_s }) : /* @__PURE__ */ jsx81("span", { class: "muted", children: "Never" })
   },
   actionColumn((passkey) => passkey.name, passkeyActions)
 ];
 function Passkeys({ user: user2 }) {
   const resource = useResource(url`/users/${user2}/passkeys`, { everyMs: 3e4 });
-  return /* @__PURE__ */ jsx80(Card, { title: "Passkeys", flush: true, actions: /* @__PURE__ */ jsx80(ActionBar, { actions: [addPasskey(user2)] }), children: /* @__PURE__ */ jsx80(Loaded, { from: resource, children: ({ passkeys }) => /* @__PURE__ */ jsx80(
+  return /* @__PURE__ */ jsx81(Card, { title: "Passkeys", flush: true, actions: /* @__PURE__ */ jsx81(ActionBar, { actions: [addPasskey(user2)] }), children: /* @__PURE__ */ jsx81(Loaded, { from: resource, children: ({ passkeys }) => /* @__PURE__ */ jsx81(
     Table,
     {
       label: "Passkeys",
@@ -8185,68 +8246,68 @@ function Passkeys({ user: user2 }) {
       columns: COLUMNS15,
       rowKey: (passkey) => passkey.name,
       sortBy: "Passkey",
-      empty: /* @__PURE__ */ jsx80(Empty, { icon: KeyRound5, title: "No passkeys", children: "Users add a passkey to their own account, to log in with a phone, a laptop or a security key." })
+      empty: /* @__PURE__ */ jsx81(Empty, { icon: KeyRound5, title: "No passkeys", children: "Users add a passkey to their own account, to log in with a phone, a laptop or a security key." })
     }
   ) }) });
 }
 
 // src/screens/users/account.tsx
-import { Fragment as Fragment61, jsx as jsx81, jsxs as jsxs74 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment61, jsx as jsx82, jsxs as jsxs75 } from "./lib-preact-3d10af82.js";
 function AccountPage() {
   const me = session.value;
   if (!me) return null;
   const { user: user2, totp } = me;
-  return /* @__PURE__ */ jsxs74(Fragment61, { children: [
-    /* @__PURE__ */ jsx81(PageHeader, { title: "Your account", description: `Logged in as ${user2}` }),
-    me.kind !== "user" && /* @__PURE__ */ jsxs74(Notice, { title: "This session began with a one-time link", children: [
+  return /* @__PURE__ */ jsxs75(Fragment61, { children: [
+    /* @__PURE__ */ jsx82(PageHeader, { title: "Your account", description: `Logged in as ${user2}` }),
+    me.kind !== "user" && /* @__PURE__ */ jsxs75(Notice, { title: "This session began with a one-time link", children: [
       "It acts as ",
       me.kind === "root" ? "root on the node" : `the certificate ${user2}`,
       ", which has no password and no tokens. Create a user to log in without a link."
     ] }),
-    me.quota && /* @__PURE__ */ jsx81("div", { class: "grid small", children: /* @__PURE__ */ jsx81(QuotaUse, { quota: me.quota, used: me.used }) }),
-    /* @__PURE__ */ jsxs74("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx81(Card, { title: "Profile and rights", children: /* @__PURE__ */ jsx81(
+    me.quota && /* @__PURE__ */ jsx82("div", { class: "grid small", children: /* @__PURE__ */ jsx82(QuotaUse, { quota: me.quota, used: me.used }) }),
+    /* @__PURE__ */ jsxs75("div", { class: "grid", children: [
+      /* @__PURE__ */ jsx82(Card, { title: "Profile and rights", children: /* @__PURE__ */ jsx82(
         Facts,
         {
           items: [
             ["User", user2],
             ["Full name", me.full_name],
             ["Email", me.email],
-            ["Role", /* @__PURE__ */ jsx81(Role, { role: me.role })],
-            ["Groups", /* @__PURE__ */ jsx81(Names, { names: me.groups })],
-            ["Grants", /* @__PURE__ */ jsx81(Grants, { grants: me.grants })]
+            ["Role", /* @__PURE__ */ jsx82(Role, { role: me.role })],
+            ["Groups", /* @__PURE__ */ jsx82(Names, { names: me.groups })],
+            ["Grants", /* @__PURE__ */ jsx82(Grants, { grants: me.grants })]
           ]
         }
       ) }),
-      me.kind === "user" && /* @__PURE__ */ jsx81(Card, { title: "Login", flush: true, children: /* @__PURE__ */ jsxs74("ul", { class: "list", children: [
-        /* @__PURE__ */ jsxs74("li", { class: "centered", children: [
-          /* @__PURE__ */ jsxs74("div", { class: "grow", children: [
-            /* @__PURE__ */ jsx81("strong", { children: "Password" }),
-            /* @__PURE__ */ jsx81("p", { class: "hint", children: me.realm === "local" ? "Changing it ends all your sessions." : `The realm ${me.realm} manages it.` })
+      me.kind === "user" && /* @__PURE__ */ jsx82(Card, { title: "Login", flush: true, children: /* @__PURE__ */ jsxs75("ul", { class: "list", children: [
+        /* @__PURE__ */ jsxs75("li", { class: "centered", children: [
+          /* @__PURE__ */ jsxs75("div", { class: "grow", children: [
+            /* @__PURE__ */ jsx82("strong", { children: "Password" }),
+            /* @__PURE__ */ jsx82("p", { class: "hint", children: me.realm === "local" ? "Changing it ends all your sessions." : `The realm ${me.realm} manages it.` })
           ] }),
-          /* @__PURE__ */ jsx81(ActionButton, { action: setPassword(user2, me.can_change_password) })
+          /* @__PURE__ */ jsx82(ActionButton, { action: setPassword(user2, me.can_change_password) })
         ] }),
-        /* @__PURE__ */ jsxs74("li", { class: "centered", children: [
-          /* @__PURE__ */ jsxs74("div", { class: "grow", children: [
-            /* @__PURE__ */ jsxs74("div", { class: "row", children: [
-              /* @__PURE__ */ jsx81("strong", { children: "Two-factor login" }),
-              /* @__PURE__ */ jsx81(Status, { state: totp ? "ok" : "", label: totp ? "On" : "Off" })
+        /* @__PURE__ */ jsxs75("li", { class: "centered", children: [
+          /* @__PURE__ */ jsxs75("div", { class: "grow", children: [
+            /* @__PURE__ */ jsxs75("div", { class: "row", children: [
+              /* @__PURE__ */ jsx82("strong", { children: "Two-factor login" }),
+              /* @__PURE__ */ jsx82(Status, { state: totp ? "ok" : "", label: totp ? "On" : "Off" })
             ] }),
-            /* @__PURE__ */ jsx81("p", { class: "hint", children: totp ? `${plural(me.recovery_codes_left, "recovery code")} left.` : me.can_use_totp ? "Asks for a code from an authenticator app at each login." : `The realm ${me.realm} manages it.` })
+            /* @__PURE__ */ jsx82("p", { class: "hint", children: totp ? `${plural(me.recovery_codes_left, "recovery code")} left.` : me.can_use_totp ? "Asks for a code from an authenticator app at each login." : `The realm ${me.realm} manages it.` })
           ] }),
-          /* @__PURE__ */ jsx81(ActionButton, { action: enableTotp(user2, me.can_use_totp && !totp) }),
-          /* @__PURE__ */ jsx81(ActionButton, { action: disableTotp(user2, me.can_use_totp && totp) })
+          /* @__PURE__ */ jsx82(ActionButton, { action: enableTotp(user2, me.can_use_totp && !totp) }),
+          /* @__PURE__ */ jsx82(ActionButton, { action: disableTotp(user2, me.can_use_totp && totp) })
         ] })
       ] }) })
     ] }),
-    me.can_use_totp && /* @__PURE__ */ jsx81(Passkeys, { user: user2 }),
-    me.can_manage_credentials && /* @__PURE__ */ jsx81(Tokens, { user: user2 })
+    me.can_use_totp && /* @__PURE__ */ jsx82(Passkeys, { user: user2 }),
+    me.can_manage_credentials && /* @__PURE__ */ jsx82(Tokens, { user: user2 })
   ] });
 }
 
 // src/screens/users/actions.tsx
 import { Link, Pencil as Pencil11, Plus as Plus13, Trash2 as Trash216, UserCheck, UserX } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment62, jsx as jsx82, jsxs as jsxs75 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment62, jsx as jsx83, jsxs as jsxs76 } from "./lib-preact-3d10af82.js";
 var valuesOf2 = (user2) => ({
   name: user2?.name ?? "",
   password: "",
@@ -8270,9 +8331,9 @@ var options2 = (values, old) => [
 ];
 function UserFields({ form, creating }) {
   const groups = useGroups().data?.groups.map((group) => group.name) ?? [];
-  return /* @__PURE__ */ jsxs75(Fragment62, { children: [
-    /* @__PURE__ */ jsxs75("div", { class: "grid pairs", children: [
-      creating && /* @__PURE__ */ jsx82(
+  return /* @__PURE__ */ jsxs76(Fragment62, { children: [
+    /* @__PURE__ */ jsxs76("div", { class: "grid pairs", children: [
+      creating && /* @__PURE__ */ jsx83(
         TextField,
         {
           label: "Name",
@@ -8282,7 +8343,7 @@ function UserFields({ form, creating }) {
           ...form.bind("name")
         }
       ),
-      creating && /* @__PURE__ */ jsx82(
+      creating && /* @__PURE__ */ jsx83(
         TextField,
         {
           label: "Password",
@@ -8291,11 +8352,11 @@ function UserFields({ form, creating }) {
           ...form.bind("password")
         }
       ),
-      /* @__PURE__ */ jsx82(TextField, { label: "Full name", ...form.bind("full_name") }),
-      /* @__PURE__ */ jsx82(TextField, { label: "Email", type: "email", ...form.bind("email") })
+      /* @__PURE__ */ jsx83(TextField, { label: "Full name", ...form.bind("full_name") }),
+      /* @__PURE__ */ jsx83(TextField, { label: "Email", type: "email", ...form.bind("email") })
     ] }),
-    groups.length + form.values.groups.length > 0 && /* @__PURE__ */ jsx82(PickField, { label: "Groups", options: groups, ...form.bind("groups") }),
-    /* @__PURE__ */ jsx82(RightsFields, { ...form.bind("rights") })
+    groups.length + form.values.groups.length > 0 && /* @__PURE__ */ jsx83(PickField, { label: "Groups", options: groups, ...form.bind("groups") }),
+    /* @__PURE__ */ jsx83(RightsFields, { ...form.bind("rights") })
   ] });
 }
 var createUser = () => action({
@@ -8303,7 +8364,7 @@ var createUser = () => action({
   icon: Plus13,
   needs: "Users.Create",
   initial: valuesOf2(),
-  form: (form) => /* @__PURE__ */ jsx82(UserFields, { form, creating: true }),
+  form: (form) => /* @__PURE__ */ jsx83(UserFields, { form, creating: true }),
   command: (values) => clusterctl(
     ["user", "create", values.name || "NAME"],
     [options2(values, valuesOf2()), !!values.password && "--ask-password"]
@@ -8326,7 +8387,7 @@ function userActions(user2) {
       needs: "Users.Update",
       when: local,
       initial: valuesOf2(user2),
-      form: (form) => /* @__PURE__ */ jsx82(UserFields, { form }),
+      form: (form) => /* @__PURE__ */ jsx83(UserFields, { form }),
       valid: (values) => JSON.stringify(values) !== JSON.stringify(valuesOf2(user2)),
       command: (values) => clusterctl("user", "set", name, options2(values, valuesOf2(user2))),
       run: (values) => update2({ ...userSettings(values), disabled })
@@ -8341,9 +8402,9 @@ function userActions(user2) {
       description: `Whoever opens the link is logged in as ${name}. It works once, within 5 minutes.`,
       command: () => clusterctl("ui", "--user", name),
       run: () => api.post("/session/links", { user: user2.user }),
-      result: (link) => /* @__PURE__ */ jsxs75(Fragment62, { children: [
-        /* @__PURE__ */ jsx82(CodeBlock, { text: link.url, copyLabel: "Copy link" }),
-        /* @__PURE__ */ jsxs75("p", { class: "hint", children: [
+      result: (link) => /* @__PURE__ */ jsxs76(Fragment62, { children: [
+        /* @__PURE__ */ jsx83(CodeBlock, { text: link.url, copyLabel: "Copy link" }),
+        /* @__PURE__ */ jsxs76("p", { class: "hint", children: [
           "It works once, until ",
           dateTime(1e3 * link.expires_unix_s),
           "."
@@ -8380,29 +8441,29 @@ function userActions(user2) {
 import { Pencil as Pencil12, Plus as Plus14, Trash2 as Trash217, UsersRound } from "./lib-lucide-04e4c0bf.js";
 
 // src/screens/users/header.tsx
-import { Fragment as Fragment63, jsx as jsx83, jsxs as jsxs76 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment63, jsx as jsx84, jsxs as jsxs77 } from "./lib-preact-3d10af82.js";
 var TABS3 = [
   { id: "users", label: "Users", href: "/access" },
   { id: "groups", label: "Groups", href: "/access/groups" },
   { id: "realms", label: "Realms", href: "/access/realms" }
 ];
 function AccessHeader({ tab, create }) {
-  return /* @__PURE__ */ jsxs76(Fragment63, { children: [
-    /* @__PURE__ */ jsx83(PageHeader, { title: "Users and access", description: "Who can log in, and what they may do.", children: /* @__PURE__ */ jsx83(ActionBar, { primary: true, actions: [create] }) }),
-    /* @__PURE__ */ jsx83(Tabs, { current: tab, tabs: TABS3 })
+  return /* @__PURE__ */ jsxs77(Fragment63, { children: [
+    /* @__PURE__ */ jsx84(PageHeader, { title: "Users and access", description: "Who can log in, and what they may do.", children: /* @__PURE__ */ jsx84(ActionBar, { primary: true, actions: [create] }) }),
+    /* @__PURE__ */ jsx84(Tabs, { current: tab, tabs: TABS3 })
   ] });
 }
 
 // src/screens/users/groups.tsx
-import { Fragment as Fragment64, jsx as jsx84, jsxs as jsxs77 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment64, jsx as jsx85, jsxs as jsxs78 } from "./lib-preact-3d10af82.js";
 var createGroup2 = () => action({
   label: "Create group",
   icon: Plus14,
   needs: "Users.CreateGroup",
   initial: { name: "", rights: rightsOf() },
-  form: (form) => /* @__PURE__ */ jsxs77(Fragment64, { children: [
-    /* @__PURE__ */ jsx84(NameField, { ...form.bind("name") }),
-    /* @__PURE__ */ jsx84(RightsFields, { ...form.bind("rights") })
+  form: (form) => /* @__PURE__ */ jsxs78(Fragment64, { children: [
+    /* @__PURE__ */ jsx85(NameField, { ...form.bind("name") }),
+    /* @__PURE__ */ jsx85(RightsFields, { ...form.bind("rights") })
   ] }),
   command: ({ name, rights: rights2 }) => clusterctl("group", "create", name || "NAME", rightsOptions(rights2)),
   run: ({ name, rights: rights2 }) => api.post("/groups", { name, settings: settingsOf2(rights2) })
@@ -8416,7 +8477,7 @@ var groupActions = ({ name, settings, revision, problem }) => [
     needs: "Users.UpdateGroup",
     confirm: problem ? "The group's document cannot be read. Saving replaces all of it." : void 0,
     initial: { rights: rightsOf(settings) },
-    form: (form) => /* @__PURE__ */ jsx84(RightsFields, { ...form.bind("rights") }),
+    form: (form) => /* @__PURE__ */ jsx85(RightsFields, { ...form.bind("rights") }),
     valid: ({ rights: rights2 }) => JSON.stringify(rights2) !== JSON.stringify(rightsOf(settings)),
     command: ({ rights: rights2 }) => clusterctl("group", "set", name, rightsOptions(rights2, rightsOf(settings))),
     run: ({ rights: rights2 }) => api.put(url`/groups/${name}`, { settings: settingsOf2(rights2), revision })
@@ -8437,27 +8498,27 @@ var COLUMNS16 = [
     title: "Group",
     wrap: true,
     sort: (group) => group.name,
-    cell: (group) => /* @__PURE__ */ jsxs77(Fragment64, { children: [
-      /* @__PURE__ */ jsx84("span", { class: "name", children: group.name }),
-      /* @__PURE__ */ jsx84("div", { class: "hint error", children: group.problem })
+    cell: (group) => /* @__PURE__ */ jsxs78(Fragment64, { children: [
+      /* @__PURE__ */ jsx85("span", { class: "name", children: group.name }),
+      /* @__PURE__ */ jsx85("div", { class: "hint error", children: group.problem })
     ] })
   },
-  { title: "Role", cell: (group) => /* @__PURE__ */ jsx84(Role, { role: group.settings?.role ?? "" }) },
-  { title: "Grants", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx84(Grants, { grants: group.settings?.grants }) },
-  { title: "Quota", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx84(QuotaText, { quota: group.settings?.quota }) },
+  { title: "Role", cell: (group) => /* @__PURE__ */ jsx85(Role, { role: group.settings?.role ?? "" }) },
+  { title: "Grants", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx85(Grants, { grants: group.settings?.grants }) },
+  { title: "Quota", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx85(QuotaText, { quota: group.settings?.quota }) },
   {
     title: "Members",
     wrap: true,
     wideOnly: true,
-    cell: (group) => someOf(group.members.map(shortName), 6) || /* @__PURE__ */ jsx84("span", { class: "muted", children: "None" })
+    cell: (group) => someOf(group.members.map(shortName), 6) || /* @__PURE__ */ jsx85("span", { class: "muted", children: "None" })
   },
   actionColumn((group) => group.name, groupActions)
 ];
 function GroupList() {
   const resource = useGroups();
-  return /* @__PURE__ */ jsxs77(Fragment64, { children: [
-    /* @__PURE__ */ jsx84(AccessHeader, { tab: "groups", create: createGroup2() }),
-    /* @__PURE__ */ jsx84(Card, { flush: true, children: /* @__PURE__ */ jsx84(Loaded, { from: resource, children: ({ groups }) => /* @__PURE__ */ jsx84(
+  return /* @__PURE__ */ jsxs78(Fragment64, { children: [
+    /* @__PURE__ */ jsx85(AccessHeader, { tab: "groups", create: createGroup2() }),
+    /* @__PURE__ */ jsx85(Card, { flush: true, children: /* @__PURE__ */ jsx85(Loaded, { from: resource, children: ({ groups }) => /* @__PURE__ */ jsx85(
       Table,
       {
         label: "Groups",
@@ -8465,7 +8526,7 @@ function GroupList() {
         columns: COLUMNS16,
         rowKey: (group) => group.name,
         sortBy: "Group",
-        empty: /* @__PURE__ */ jsx84(Empty, { icon: UsersRound, title: "No groups yet", children: "A group gives its members a role, grants and a quota. Users of realms get all their rights this way." })
+        empty: /* @__PURE__ */ jsx85(Empty, { icon: UsersRound, title: "No groups yet", children: "A group gives its members a role, grants and a quota. Users of realms get all their rights this way." })
       }
     ) }) })
   ] });
@@ -8476,7 +8537,7 @@ import { Building2, PlugZap as PlugZap2, Trash2 as Trash218 } from "./lib-lucide
 
 // src/screens/users/realm-form.tsx
 import { Pencil as Pencil13, Plus as Plus15 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment65, jsx as jsx85, jsxs as jsxs78 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment65, jsx as jsx86, jsxs as jsxs79 } from "./lib-preact-3d10af82.js";
 var REALMS = "access/realms/";
 var REALM_KINDS = {
   ldap: "LDAP",
@@ -8510,7 +8571,7 @@ function RealmFields({ form, old }) {
   const oidc = kind === "oidc";
   const pam = kind === "pam";
   const theirGroup = oidc ? "Value of the claim" : "DN of their group";
-  const secret = /* @__PURE__ */ jsx85(
+  const secret = /* @__PURE__ */ jsx86(
     TextField,
     {
       label: oidc ? "Client secret" : "Bind password",
@@ -8520,10 +8581,10 @@ function RealmFields({ form, old }) {
       ...form.bind("password")
     }
   );
-  return /* @__PURE__ */ jsxs78(Fragment65, { children: [
-    !old && /* @__PURE__ */ jsxs78("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx85(NameField, { ...form.bind("name") }),
-      /* @__PURE__ */ jsx85(
+  return /* @__PURE__ */ jsxs79(Fragment65, { children: [
+    !old && /* @__PURE__ */ jsxs79("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx86(NameField, { ...form.bind("name") }),
+      /* @__PURE__ */ jsx86(
         SelectField,
         {
           label: "Type",
@@ -8532,9 +8593,9 @@ function RealmFields({ form, old }) {
         }
       )
     ] }),
-    pam && /* @__PURE__ */ jsx85("p", { class: "hint", children: "Users log in with their Linux account on the node that they connect to. Name the realm pam and map the Unix group root to allow root@pam." }),
-    oidc && /* @__PURE__ */ jsxs78(Fragment65, { children: [
-      /* @__PURE__ */ jsx85(
+    pam && /* @__PURE__ */ jsx86("p", { class: "hint", children: "Users log in with their Linux account on the node that they connect to. Name the realm pam and map the Unix group root to allow root@pam." }),
+    oidc && /* @__PURE__ */ jsxs79(Fragment65, { children: [
+      /* @__PURE__ */ jsx86(
         TextField,
         {
           label: "Issuer URL",
@@ -8544,18 +8605,18 @@ function RealmFields({ form, old }) {
           ...form.bind("issuer")
         }
       ),
-      /* @__PURE__ */ jsxs78("div", { class: "grid pairs", children: [
-        /* @__PURE__ */ jsx85(TextField, { label: "Client ID", required: true, ...form.bind("client_id") }),
+      /* @__PURE__ */ jsxs79("div", { class: "grid pairs", children: [
+        /* @__PURE__ */ jsx86(TextField, { label: "Client ID", required: true, ...form.bind("client_id") }),
         secret
       ] })
     ] }),
-    !oidc && !pam && /* @__PURE__ */ jsxs78("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx85(TextField, { label: "Servers", required: true, placeholder: "ldaps://ldap.example.org", ...form.bind("servers") }),
-      /* @__PURE__ */ jsx85(TextField, { label: "Base DN", required: true, placeholder: "dc=example,dc=org", ...form.bind("base_dn") }),
-      /* @__PURE__ */ jsx85(TextField, { label: "Bind DN", placeholder: "Anonymous", ...form.bind("bind_dn") }),
+    !oidc && !pam && /* @__PURE__ */ jsxs79("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx86(TextField, { label: "Servers", required: true, placeholder: "ldaps://ldap.example.org", ...form.bind("servers") }),
+      /* @__PURE__ */ jsx86(TextField, { label: "Base DN", required: true, placeholder: "dc=example,dc=org", ...form.bind("base_dn") }),
+      /* @__PURE__ */ jsx86(TextField, { label: "Bind DN", placeholder: "Anonymous", ...form.bind("bind_dn") }),
       secret
     ] }),
-    /* @__PURE__ */ jsx85(
+    /* @__PURE__ */ jsx86(
       RowsField,
       {
         label: "Group mapping",
@@ -8563,18 +8624,18 @@ function RealmFields({ form, old }) {
         hint: groups.length > 0 ? "A user who is in no group cannot log in." : "Create a group first.",
         blank: { theirs: "", ours: "" },
         ...form.bind("mappings"),
-        children: (bind, { ours }) => /* @__PURE__ */ jsxs78(Fragment65, { children: [
-          /* @__PURE__ */ jsx85(TextField, { label: pam ? "Unix group" : theirGroup, required: true, ...bind("theirs") }),
-          /* @__PURE__ */ jsx85(SelectField, { label: "Holdfast group", required: true, options: [.../* @__PURE__ */ new Set([ours, ...groups])], ...bind("ours") })
+        children: (bind, { ours }) => /* @__PURE__ */ jsxs79(Fragment65, { children: [
+          /* @__PURE__ */ jsx86(TextField, { label: pam ? "Unix group" : theirGroup, required: true, ...bind("theirs") }),
+          /* @__PURE__ */ jsx86(SelectField, { label: "Holdfast group", required: true, options: [.../* @__PURE__ */ new Set([ours, ...groups])], ...bind("ours") })
         ] })
       }
     ),
-    /* @__PURE__ */ jsxs78(Advanced, { children: [
-      /* @__PURE__ */ jsx85(TextField, { label: "Name on the login page", placeholder: name, ...form.bind("description") }),
-      /* @__PURE__ */ jsx85(PickField, { label: "Groups of every user", options: groups, none: "None", ...form.bind("default_groups") }),
-      !pam && /* @__PURE__ */ jsxs78(Fragment65, { children: [
-        /* @__PURE__ */ jsx85("div", { class: "grid pairs", children: oidc ? /* @__PURE__ */ jsxs78(Fragment65, { children: [
-          /* @__PURE__ */ jsx85(
+    /* @__PURE__ */ jsxs79(Advanced, { children: [
+      /* @__PURE__ */ jsx86(TextField, { label: "Name on the login page", placeholder: name, ...form.bind("description") }),
+      /* @__PURE__ */ jsx86(PickField, { label: "Groups of every user", options: groups, none: "None", ...form.bind("default_groups") }),
+      !pam && /* @__PURE__ */ jsxs79(Fragment65, { children: [
+        /* @__PURE__ */ jsx86("div", { class: "grid pairs", children: oidc ? /* @__PURE__ */ jsxs79(Fragment65, { children: [
+          /* @__PURE__ */ jsx86(
             TextField,
             {
               label: "User name claim",
@@ -8582,9 +8643,9 @@ function RealmFields({ form, old }) {
               ...form.bind("username_claim")
             }
           ),
-          /* @__PURE__ */ jsx85(TextField, { label: "Groups claim", placeholder: "groups", ...form.bind("groups_claim") })
-        ] }) : /* @__PURE__ */ jsxs78(Fragment65, { children: [
-          /* @__PURE__ */ jsx85(
+          /* @__PURE__ */ jsx86(TextField, { label: "Groups claim", placeholder: "groups", ...form.bind("groups_claim") })
+        ] }) : /* @__PURE__ */ jsxs79(Fragment65, { children: [
+          /* @__PURE__ */ jsx86(
             TextField,
             {
               label: "User attribute",
@@ -8592,9 +8653,9 @@ function RealmFields({ form, old }) {
               ...form.bind("user_attribute")
             }
           ),
-          /* @__PURE__ */ jsx85(TextField, { label: "User filter", placeholder: "None", ...form.bind("user_filter") })
+          /* @__PURE__ */ jsx86(TextField, { label: "User filter", placeholder: "None", ...form.bind("user_filter") })
         ] }) }),
-        /* @__PURE__ */ jsx85(
+        /* @__PURE__ */ jsx86(
           TextField,
           {
             label: "CA certificates (PEM)",
@@ -8646,7 +8707,7 @@ function setRealm(existing) {
     icon: existing ? Pencil13 : Plus15,
     needs: "admin",
     initial: valuesOf3(old),
-    form: (form) => /* @__PURE__ */ jsx85(RealmFields, { form, old: existing }),
+    form: (form) => /* @__PURE__ */ jsx86(RealmFields, { form, old: existing }),
     command: (entered) => {
       const values = shown(entered);
       return withSecret(
@@ -8663,7 +8724,7 @@ function setRealm(existing) {
 }
 
 // src/screens/users/realms.tsx
-import { Fragment as Fragment66, jsx as jsx86, jsxs as jsxs79 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment66, jsx as jsx87, jsxs as jsxs80 } from "./lib-preact-3d10af82.js";
 function realmActions(realm) {
   const { name } = realm;
   const path = `${REALMS}${name}.toml`;
@@ -8675,12 +8736,12 @@ function realmActions(realm) {
       needs: "Users.CheckRealm",
       description: realm.value.kind === "pam" ? "Asks PAM on this node." : "Connects to the realm's server.",
       initial: { user: "" },
-      form: (form) => realm.value.kind !== "oidc" && /* @__PURE__ */ jsx86(TextField, { label: "User to look up", placeholder: "None", ...form.bind("user") }),
+      form: (form) => realm.value.kind !== "oidc" && /* @__PURE__ */ jsx87(TextField, { label: "User to look up", placeholder: "None", ...form.bind("user") }),
       command: ({ user: user2 }) => clusterctl("realm", "test", name, option("--user", user2)),
       run: (values) => api.post(url`/realms/${name}/check`, values),
-      result: ({ detail, groups }, { user: user2 }) => /* @__PURE__ */ jsxs79(Notice, { tone: "ok", children: [
-        /* @__PURE__ */ jsx86("p", { children: capitalize(detail) }),
-        user2 && /* @__PURE__ */ jsxs79("p", { children: [
+      result: ({ detail, groups }, { user: user2 }) => /* @__PURE__ */ jsxs80(Notice, { tone: "ok", children: [
+        /* @__PURE__ */ jsx87("p", { children: capitalize(detail) }),
+        user2 && /* @__PURE__ */ jsxs80("p", { children: [
           "Holdfast groups: ",
           groups.join(", ") || "none, so the user cannot log in"
         ] })
@@ -8704,9 +8765,9 @@ var COLUMNS17 = [
   {
     title: "Realm",
     wrap: true,
-    cell: ({ name, value }) => /* @__PURE__ */ jsxs79(Fragment66, { children: [
-      /* @__PURE__ */ jsx86("span", { class: "name", children: name }),
-      /* @__PURE__ */ jsx86("div", { class: "hint", children: value.description })
+    cell: ({ name, value }) => /* @__PURE__ */ jsxs80(Fragment66, { children: [
+      /* @__PURE__ */ jsx87("span", { class: "name", children: name }),
+      /* @__PURE__ */ jsx87("div", { class: "hint", children: value.description })
     ] })
   },
   { title: "Type", cell: ({ value }) => REALM_KINDS[value.kind ?? ""] ?? "Unknown" },
@@ -8714,20 +8775,20 @@ var COLUMNS17 = [
     title: "Server",
     wrap: true,
     wideOnly: true,
-    cell: ({ value }) => /* @__PURE__ */ jsx86("span", { class: "mono", children: value.issuer ?? value.servers?.join(", ") })
+    cell: ({ value }) => /* @__PURE__ */ jsx87("span", { class: "mono", children: value.issuer ?? value.servers?.join(", ") })
   },
   {
     title: "Groups",
     wideOnly: true,
-    cell: ({ value }) => /* @__PURE__ */ jsx86(Names, { names: [.../* @__PURE__ */ new Set([...Object.keys(value.groups ?? {}), ...value.default_groups ?? []])] })
+    cell: ({ value }) => /* @__PURE__ */ jsx87(Names, { names: [.../* @__PURE__ */ new Set([...Object.keys(value.groups ?? {}), ...value.default_groups ?? []])] })
   },
   actionColumn((realm) => realm.name, realmActions)
 ];
 function RealmList() {
   const resource = useResource(url`/documents?prefix=${REALMS}`);
-  return /* @__PURE__ */ jsxs79(Fragment66, { children: [
-    /* @__PURE__ */ jsx86(AccessHeader, { tab: "realms", create: setRealm() }),
-    /* @__PURE__ */ jsx86(Card, { flush: true, children: /* @__PURE__ */ jsx86(Loaded, { from: resource, children: ({ documents }) => /* @__PURE__ */ jsx86(
+  return /* @__PURE__ */ jsxs80(Fragment66, { children: [
+    /* @__PURE__ */ jsx87(AccessHeader, { tab: "realms", create: setRealm() }),
+    /* @__PURE__ */ jsx87(Card, { flush: true, children: /* @__PURE__ */ jsx87(Loaded, { from: resource, children: ({ documents }) => /* @__PURE__ */ jsx87(
       Table,
       {
         label: "Realms",
@@ -8738,7 +8799,7 @@ function RealmList() {
         })),
         columns: COLUMNS17,
         rowKey: (realm) => realm.name,
-        empty: /* @__PURE__ */ jsx86(Empty, { icon: Building2, title: "Only local users can log in", children: "Add a realm for the users of LDAP, Active Directory, OpenID Connect or Linux PAM." })
+        empty: /* @__PURE__ */ jsx87(Empty, { icon: Building2, title: "Only local users can log in", children: "Add a realm for the users of LDAP, Active Directory, OpenID Connect or Linux PAM." })
       }
     ) }) })
   ] });
@@ -8746,12 +8807,12 @@ function RealmList() {
 
 // src/screens/users/users.tsx
 import { Users as Users2 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment67, jsx as jsx87, jsxs as jsxs80 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment67, jsx as jsx88, jsxs as jsxs81 } from "./lib-preact-3d10af82.js";
 var useUsers = () => useResource("/users", { everyMs: 3e4 });
 var pageOf = (user2) => url`/access/users/${shortName(user2.user)}`;
 function State({ user: user2 }) {
-  if (user2.settings?.disabled) return /* @__PURE__ */ jsx87(Status, { state: "disabled" });
-  return user2.problem ? /* @__PURE__ */ jsx87(Status, { state: "failed", label: "Blocked" }) : /* @__PURE__ */ jsx87(Status, { state: "active" });
+  if (user2.settings?.disabled) return /* @__PURE__ */ jsx88(Status, { state: "disabled" });
+  return user2.problem ? /* @__PURE__ */ jsx88(Status, { state: "failed", label: "Blocked" }) : /* @__PURE__ */ jsx88(Status, { state: "active" });
 }
 var loginOf = (user2) => [
   user2.realm === "local" ? user2.has_password && "password" : `realm ${user2.realm}`,
@@ -8764,30 +8825,30 @@ var COLUMNS18 = [
     title: "User",
     wrap: true,
     sort: (user2) => user2.user,
-    cell: (user2) => /* @__PURE__ */ jsxs80(Fragment67, { children: [
-      /* @__PURE__ */ jsx87("a", { class: "name", href: pageOf(user2), children: shortName(user2.user) }),
-      /* @__PURE__ */ jsx87("div", { class: "hint", children: user2.settings?.full_name })
+    cell: (user2) => /* @__PURE__ */ jsxs81(Fragment67, { children: [
+      /* @__PURE__ */ jsx88("a", { class: "name", href: pageOf(user2), children: shortName(user2.user) }),
+      /* @__PURE__ */ jsx88("div", { class: "hint", children: user2.settings?.full_name })
     ] })
   },
-  { title: "Role", sort: (user2) => user2.effective_role, cell: (user2) => /* @__PURE__ */ jsx87(Role, { role: user2.effective_role }) },
-  { title: "Groups", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx87(Names, { names: user2.settings?.groups ?? [] }) },
-  { title: "Own grants", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx87(Grants, { grants: user2.settings?.grants }) },
+  { title: "Role", sort: (user2) => user2.effective_role, cell: (user2) => /* @__PURE__ */ jsx88(Role, { role: user2.effective_role }) },
+  { title: "Groups", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx88(Names, { names: user2.settings?.groups ?? [] }) },
+  { title: "Own grants", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx88(Grants, { grants: user2.settings?.grants }) },
   {
     title: "Credentials",
     wideOnly: true,
-    cell: (user2) => capitalize(loginOf(user2)) || /* @__PURE__ */ jsx87("span", { class: "muted", children: "None" })
+    cell: (user2) => capitalize(loginOf(user2)) || /* @__PURE__ */ jsx88("span", { class: "muted", children: "None" })
   },
-  { title: "State", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx87(State, { user: user2 }) },
+  { title: "State", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx88(State, { user: user2 }) },
   actionColumn((user2) => shortName(user2.user), userActions)
 ];
 function UserList() {
   const resource = useUsers();
   const text2 = query("q").trim().toLowerCase();
   const matches2 = ({ user: user2, settings, effective_role }) => [user2, effective_role, settings?.full_name, settings?.email, settings?.groups].join(" ").toLowerCase().includes(text2);
-  return /* @__PURE__ */ jsxs80(Fragment67, { children: [
-    /* @__PURE__ */ jsx87(AccessHeader, { tab: "users", create: createUser() }),
-    /* @__PURE__ */ jsx87("div", { class: "row", children: /* @__PURE__ */ jsx87(SearchBox, { label: "Filter users", value: query("q"), onChange: (to) => setQuery("q", to) }) }),
-    /* @__PURE__ */ jsx87(Card, { flush: true, children: /* @__PURE__ */ jsx87(Loaded, { from: resource, children: ({ users }) => /* @__PURE__ */ jsx87(
+  return /* @__PURE__ */ jsxs81(Fragment67, { children: [
+    /* @__PURE__ */ jsx88(AccessHeader, { tab: "users", create: createUser() }),
+    /* @__PURE__ */ jsx88("div", { class: "row", children: /* @__PURE__ */ jsx88(SearchBox, { label: "Filter users", value: query("q"), onChange: (to) => setQuery("q", to) }) }),
+    /* @__PURE__ */ jsx88(Card, { flush: true, children: /* @__PURE__ */ jsx88(Loaded, { from: resource, children: ({ users }) => /* @__PURE__ */ jsx88(
       Table,
       {
         label: "Users",
@@ -8796,33 +8857,33 @@ function UserList() {
         rowKey: (user2) => user2.user,
         href: pageOf,
         sortBy: "User",
-        empty: /* @__PURE__ */ jsx87(Empty, { icon: Users2, title: users.length > 0 ? "No user matches" : "No users yet", children: users.length === 0 && "Create an administrator, so that you can log in without a one-time link." })
+        empty: /* @__PURE__ */ jsx88(Empty, { icon: Users2, title: users.length > 0 ? "No user matches" : "No users yet", children: users.length === 0 && "Create an administrator, so that you can log in without a one-time link." })
       }
     ) }) })
   ] });
 }
 function UserDetails({ user: user2 }) {
   const { settings } = user2;
-  return /* @__PURE__ */ jsxs80(Fragment67, { children: [
-    user2.problem && /* @__PURE__ */ jsx87(Notice, { tone: "warn", children: capitalize(user2.problem) }),
-    /* @__PURE__ */ jsxs80("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx87(Card, { title: "Rights", children: /* @__PURE__ */ jsx87(
+  return /* @__PURE__ */ jsxs81(Fragment67, { children: [
+    user2.problem && /* @__PURE__ */ jsx88(Notice, { tone: "warn", children: capitalize(user2.problem) }),
+    /* @__PURE__ */ jsxs81("div", { class: "grid", children: [
+      /* @__PURE__ */ jsx88(Card, { title: "Rights", children: /* @__PURE__ */ jsx88(
         Facts,
         {
           items: [
-            ["Role", /* @__PURE__ */ jsx87(Role, { role: user2.effective_role })],
-            ["Groups", /* @__PURE__ */ jsx87(Names, { names: settings?.groups ?? [] })],
-            ["Own grants", /* @__PURE__ */ jsx87(Grants, { grants: settings?.grants })],
-            ["Own quota", /* @__PURE__ */ jsx87(QuotaText, { quota: settings?.quota })]
+            ["Role", /* @__PURE__ */ jsx88(Role, { role: user2.effective_role })],
+            ["Groups", /* @__PURE__ */ jsx88(Names, { names: settings?.groups ?? [] })],
+            ["Own grants", /* @__PURE__ */ jsx88(Grants, { grants: settings?.grants })],
+            ["Own quota", /* @__PURE__ */ jsx88(QuotaText, { quota: settings?.quota })]
           ]
         }
       ) }),
-      /* @__PURE__ */ jsx87(
+      /* @__PURE__ */ jsx88(
         Card,
         {
           title: "Login",
-          actions: /* @__PURE__ */ jsx87(Button, { small: true, href: url`/audit?user=${user2.user}`, children: "Audit log" }),
-          children: /* @__PURE__ */ jsx87(
+          actions: /* @__PURE__ */ jsx88(Button, { small: true, href: url`/audit?user=${user2.user}`, children: "Audit log" }),
+          children: /* @__PURE__ */ jsx88(
             Facts,
             {
               items: [
@@ -8836,30 +8897,30 @@ function UserDetails({ user: user2 }) {
         }
       )
     ] }),
-    /* @__PURE__ */ jsx87(Passkeys, { user: user2.user }),
-    /* @__PURE__ */ jsx87(Tokens, { user: user2.user })
+    /* @__PURE__ */ jsx88(Passkeys, { user: user2.user }),
+    /* @__PURE__ */ jsx88(Tokens, { user: user2.user })
   ] });
 }
 function UserPage({ name }) {
   const resource = useUsers();
   const user2 = resource.data?.users.find(({ user: user3 }) => shortName(user3) === shortName(name));
-  return /* @__PURE__ */ jsxs80(Fragment67, { children: [
-    /* @__PURE__ */ jsx87(
+  return /* @__PURE__ */ jsxs81(Fragment67, { children: [
+    /* @__PURE__ */ jsx88(
       PageHeader,
       {
         title: shortName(name),
         back: { label: "Users", href: "/access" },
-        badges: user2 && /* @__PURE__ */ jsx87(State, { user: user2 }),
+        badges: user2 && /* @__PURE__ */ jsx88(State, { user: user2 }),
         description: user2?.settings?.full_name,
-        children: user2 && /* @__PURE__ */ jsx87(ActionBar, { actions: userActions(user2) })
+        children: user2 && /* @__PURE__ */ jsx88(ActionBar, { actions: userActions(user2) })
       }
     ),
-    /* @__PURE__ */ jsx87(Loaded, { from: resource, children: () => user2 ? /* @__PURE__ */ jsx87(UserDetails, { user: user2 }) : /* @__PURE__ */ jsx87(Empty, { icon: Users2, title: "There is no such user" }) })
+    /* @__PURE__ */ jsx88(Loaded, { from: resource, children: () => user2 ? /* @__PURE__ */ jsx88(UserDetails, { user: user2 }) : /* @__PURE__ */ jsx88(Empty, { icon: Users2, title: "There is no such user" }) })
   ] });
 }
 
 // src/screens/cluster/index.tsx
-import { jsx as jsx88 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx89 } from "./lib-preact-3d10af82.js";
 var page = (path, needs, render2, nav) => ({
   path,
   render: render2,
@@ -8876,33 +8937,33 @@ var infrastructure = entryIn("Infrastructure");
 var administration = entryIn("Administration");
 var cluster = {
   routes: [
-    page("/nodes", "viewer", () => /* @__PURE__ */ jsx88(NodeList, {}), infrastructure(40, "Nodes", Server2)),
-    page("/nodes/:name/:tab?", "viewer", ({ name = "", tab }) => /* @__PURE__ */ jsx88(NodePage, { name, tab }, name)),
+    page("/nodes", "viewer", () => /* @__PURE__ */ jsx89(NodeList, {}), infrastructure(40, "Nodes", Server2)),
+    page("/nodes/:name/:tab?", "viewer", ({ name = "", tab }) => /* @__PURE__ */ jsx89(NodePage, { name, tab }, name)),
     page(
       "/ha/:tab?",
       "viewer",
-      ({ tab }) => /* @__PURE__ */ jsx88(HaPage, { tab }),
+      ({ tab }) => /* @__PURE__ */ jsx89(HaPage, { tab }),
       infrastructure(41, "High availability", ShieldCheck6)
     ),
-    page("/storage", "viewer", () => /* @__PURE__ */ jsx88(PoolList, {}), infrastructure(42, "Storage", HardDrive4)),
-    page("/storage/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx88(PoolPage, { name }, name)),
-    page("/networks", "viewer", () => /* @__PURE__ */ jsx88(NetworkList, {}), infrastructure(43, "Networks", Network2)),
-    page("/networks/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx88(NetworkPage, { name }, name)),
-    page("/firewall", "viewer", () => /* @__PURE__ */ jsx88(FirewallPage, {}), infrastructure(44, "Firewall", BrickWall2)),
-    page("/access", "Users.List", () => /* @__PURE__ */ jsx88(UserList, {}), administration(50, "Users and access", Users3)),
-    page("/access/users/:name", "Users.List", ({ name = "" }) => /* @__PURE__ */ jsx88(UserPage, { name }, name)),
-    page("/access/groups", "Users.List", () => /* @__PURE__ */ jsx88(GroupList, {})),
-    page("/access/realms", "Users.List", () => /* @__PURE__ */ jsx88(RealmList, {})),
-    page("/history", "viewer", () => /* @__PURE__ */ jsx88(HistoryPage, {}), administration(51, "History", History2)),
-    page("/audit", "Audit.List", () => /* @__PURE__ */ jsx88(AuditPage, {}), administration(52, "Audit log", ScrollText2)),
+    page("/storage", "viewer", () => /* @__PURE__ */ jsx89(PoolList, {}), infrastructure(42, "Storage", HardDrive4)),
+    page("/storage/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx89(PoolPage, { name }, name)),
+    page("/networks", "viewer", () => /* @__PURE__ */ jsx89(NetworkList, {}), infrastructure(43, "Networks", Network2)),
+    page("/networks/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx89(NetworkPage, { name }, name)),
+    page("/firewall", "viewer", () => /* @__PURE__ */ jsx89(FirewallPage, {}), infrastructure(44, "Firewall", BrickWall2)),
+    page("/access", "Users.List", () => /* @__PURE__ */ jsx89(UserList, {}), administration(50, "Users and access", Users3)),
+    page("/access/users/:name", "Users.List", ({ name = "" }) => /* @__PURE__ */ jsx89(UserPage, { name }, name)),
+    page("/access/groups", "Users.List", () => /* @__PURE__ */ jsx89(GroupList, {})),
+    page("/access/realms", "Users.List", () => /* @__PURE__ */ jsx89(RealmList, {})),
+    page("/history", "viewer", () => /* @__PURE__ */ jsx89(HistoryPage, {}), administration(51, "History", History2)),
+    page("/audit", "Audit.List", () => /* @__PURE__ */ jsx89(AuditPage, {}), administration(52, "Audit log", ScrollText2)),
     page(
       "/settings/:tab?",
       "viewer",
-      ({ tab }) => /* @__PURE__ */ jsx88(SettingsPage, { tab }),
+      ({ tab }) => /* @__PURE__ */ jsx89(SettingsPage, { tab }),
       administration(53, "Settings", Settings)
     ),
-    { path: "/reference", render: () => /* @__PURE__ */ jsx88(ReferencePage, {}), nav: administration(54, "API reference", BookOpen) },
-    { path: "/account", render: () => /* @__PURE__ */ jsx88(AccountPage, {}) }
+    { path: "/reference", render: () => /* @__PURE__ */ jsx89(ReferencePage, {}), nav: administration(54, "API reference", BookOpen) },
+    { path: "/account", render: () => /* @__PURE__ */ jsx89(AccountPage, {}) }
   ],
   actions: ({ nodes }) => [
     ...nodes.flatMap(nodeActions),
@@ -8915,7 +8976,7 @@ var cluster = {
 };
 
 // src/screens/guide/lan.tsx
-import { jsx as jsx89, jsxs as jsxs81 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx90, jsxs as jsxs82 } from "./lib-preact-3d10af82.js";
 var POLL_MS3 = 5e3;
 var OUTWARD = ["ethernet", "bond", "vlan"];
 function useHosts(members) {
@@ -8948,10 +9009,10 @@ function HostRow({ host, wanted }) {
     return data.change === "rolled-back" ? `${lack} The last change was rolled back.` : lack;
   };
   const actions2 = data?.change === "pending" ? decide(data) : data && nic && !ready ? [bridge(data, nic)] : [];
-  return /* @__PURE__ */ jsxs81("div", { class: "row wrap small-text", role: "group", "aria-label": `Bridge of ${name}`, children: [
-    /* @__PURE__ */ jsx89("a", { class: "name", href: url`/nodes/${name}/network`, children: name }),
-    /* @__PURE__ */ jsx89("span", { children: /* @__PURE__ */ jsx89(Prose, { text: state() }) }),
-    actions2.map((action2) => /* @__PURE__ */ jsx89(ActionButton, { small: true, action: action2 }, action2.label))
+  return /* @__PURE__ */ jsxs82("div", { class: "row wrap small-text", role: "group", "aria-label": `Bridge of ${name}`, children: [
+    /* @__PURE__ */ jsx90("a", { class: "name", href: url`/nodes/${name}/network`, children: name }),
+    /* @__PURE__ */ jsx90("span", { children: /* @__PURE__ */ jsx90(Prose, { text: state() }) }),
+    actions2.map((action2) => /* @__PURE__ */ jsx90(ActionButton, { small: true, action: action2 }, action2.label))
   ] });
 }
 function lanStep(networks, hosts) {
@@ -8966,14 +9027,14 @@ function lanStep(networks, hosts) {
     needs: "Storage.CreateNetwork",
     done: hosts.some((host) => !host.data && !host.error) ? void 0 : !!lan,
     text: lan ? `VMs on the network \`${lan.name}\` reach your switch through \`${lan.bridge}\`.` : named2 ? `The network \`${named2.name}\` needs the bridge \`${named2.bridge}\` on every node.` : "VMs share a node's NIC through a bridge. Give every node the same bridge, then create a network on it.",
-    details: hosts.map((host) => /* @__PURE__ */ jsx89(HostRow, { host, wanted }, host.name)),
-    control: (style) => /* @__PURE__ */ jsx89(ActionButton, { ...style, action: createNetwork(preset) })
+    details: hosts.map((host) => /* @__PURE__ */ jsx90(HostRow, { host, wanted }, host.name)),
+    control: (style) => /* @__PURE__ */ jsx90(ActionButton, { ...style, action: createNetwork(preset) })
   };
 }
 
 // src/screens/guide/steps.tsx
 import { Plus as Plus16 } from "./lib-lucide-04e4c0bf.js";
-import { jsx as jsx90 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx91 } from "./lib-preact-3d10af82.js";
 var VOTERS = 3;
 var sharedPool = (pools) => pools.find((pool) => {
   const kind = KINDS6[pool.kind];
@@ -8988,7 +9049,7 @@ function nodesStep(members) {
     needs: "Membership.CreateToken",
     done,
     text: done ? has : `${has} ${advice}`,
-    control: (style) => /* @__PURE__ */ jsx90(ActionButton, { ...style, action: joinNode() })
+    control: (style) => /* @__PURE__ */ jsx91(ActionButton, { ...style, action: joinNode() })
   };
 }
 function poolStep(pools, hosts) {
@@ -9005,7 +9066,7 @@ function poolStep(pools, hosts) {
     needs: "Storage.CreatePool",
     done: !!pool,
     text: pool ? `VMs can keep their disks in \`${pool.name}\` (${KINDS6[pool.kind]?.label ?? pool.kind}).` : advice,
-    control: (style) => /* @__PURE__ */ jsx90(ActionButton, { ...style, action: createPool({ preset, stay: true }) })
+    control: (style) => /* @__PURE__ */ jsx91(ActionButton, { ...style, action: createPool({ preset, stay: true }) })
   };
 }
 function vmStep(all, pool, lan, ha) {
@@ -9020,7 +9081,7 @@ function vmStep(all, pool, lan, ha) {
     needs: "Vms.Create",
     done,
     text: done ? has : vms2.length > 0 ? `${has} Turn it on for a VM, or create another.` : advice,
-    control: (style) => !!pool && !readOnly.value && /* @__PURE__ */ jsx90(Button, { ...style, icon: Plus16, href, children: "Create VM" })
+    control: (style) => !!pool && !readOnly.value && /* @__PURE__ */ jsx91(Button, { ...style, icon: Plus16, href, children: "Create VM" })
   };
 }
 function backupStep(repos, jobs) {
@@ -9037,13 +9098,13 @@ function backupStep(repos, jobs) {
     needs: "Backups.CreateJob",
     done: !!job,
     text: job?.settings ? `The job \`${job.name}\` backs up VMs to \`${job.settings.repo}\`.` : advice,
-    control: (style) => /* @__PURE__ */ jsx90(ActionButton, { ...style, action: repos.length > 0 ? setJob(void 0, preset) : createRepo() })
+    control: (style) => /* @__PURE__ */ jsx91(ActionButton, { ...style, action: repos.length > 0 ? setJob(void 0, preset) : createRepo() })
   };
 }
 
 // src/screens/guide/visibility.ts
 import { signal as signal10 } from "./lib-preact-3d10af82.js";
-import { useEffect as useEffect18, useMemo as useMemo7 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect18, useMemo as useMemo8 } from "./lib-preact-3d10af82.js";
 var changes = signal10(0);
 var key = () => `holdfast-guide:${session.peek()?.cluster ?? ""}:${session.peek()?.user ?? ""}`;
 function setPinned(pinned) {
@@ -9053,7 +9114,7 @@ function setPinned(pinned) {
 var mayUseGuide = () => can("operator");
 function usePinned() {
   const [pools, vms2] = [usePools().data?.pools, useVms().data?.vms];
-  const stored2 = useMemo7(() => localStorage.getItem(key()), [changes.value]);
+  const stored2 = useMemo8(() => localStorage.getItem(key()), [changes.value]);
   const opens = !stored2 && can("Storage.CreatePool") && pools?.length === 0 && vms2?.length === 0;
   useEffect18(() => {
     if (opens) setPinned(true);
@@ -9062,30 +9123,30 @@ function usePinned() {
 }
 
 // src/screens/guide/guide.tsx
-import { Fragment as Fragment68, jsx as jsx91, jsxs as jsxs82 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment68, jsx as jsx92, jsxs as jsxs83 } from "./lib-preact-3d10af82.js";
 function StepRow({ step, isNext }) {
   const { title, done, text: text2, details, control } = step;
-  return /* @__PURE__ */ jsxs82("li", { class: "centered", "aria-label": title, "aria-current": isNext ? "step" : void 0, children: [
-    /* @__PURE__ */ jsx91("span", { class: "status-slot", children: done !== void 0 && /* @__PURE__ */ jsx91(Status, { state: done ? "done" : "", label: done ? "Done" : "To do" }) }),
-    /* @__PURE__ */ jsxs82("div", { class: "grow stack tight", children: [
-      /* @__PURE__ */ jsx91("strong", { children: title }),
-      /* @__PURE__ */ jsx91("p", { class: "hint", children: done === void 0 ? "Checking\u2026" : /* @__PURE__ */ jsx91(Prose, { text: text2 }) }),
+  return /* @__PURE__ */ jsxs83("li", { class: "centered", "aria-label": title, "aria-current": isNext ? "step" : void 0, children: [
+    /* @__PURE__ */ jsx92("span", { class: "status-slot", children: done !== void 0 && /* @__PURE__ */ jsx92(Status, { state: done ? "done" : "", label: done ? "Done" : "To do" }) }),
+    /* @__PURE__ */ jsxs83("div", { class: "grow stack tight", children: [
+      /* @__PURE__ */ jsx92("strong", { children: title }),
+      /* @__PURE__ */ jsx92("p", { class: "hint", children: done === void 0 ? "Checking\u2026" : /* @__PURE__ */ jsx92(Prose, { text: text2 }) }),
       done === false && details
     ] }),
     done === false && control({ variant: isNext ? "primary" : void 0 })
   ] });
 }
 function SelfTest({ pool }) {
-  return /* @__PURE__ */ jsxs82("li", { class: "centered", "aria-label": "Test the cluster", children: [
-    /* @__PURE__ */ jsx91("span", { class: "status-slot", children: /* @__PURE__ */ jsx91(Status, { state: "", label: "Optional" }) }),
-    /* @__PURE__ */ jsxs82("div", { class: "grow stack tight", children: [
-      /* @__PURE__ */ jsx91("strong", { children: "Test the cluster" }),
-      /* @__PURE__ */ jsxs82("p", { class: "hint", children: [
+  return /* @__PURE__ */ jsxs83("li", { class: "centered", "aria-label": "Test the cluster", children: [
+    /* @__PURE__ */ jsx92("span", { class: "status-slot", children: /* @__PURE__ */ jsx92(Status, { state: "", label: "Optional" }) }),
+    /* @__PURE__ */ jsxs83("div", { class: "grow stack tight", children: [
+      /* @__PURE__ */ jsx92("strong", { children: "Test the cluster" }),
+      /* @__PURE__ */ jsxs83("p", { class: "hint", children: [
         "This command boots test VMs, checks and migrates them, and removes them. Run it as root on a node that has the package ",
-        /* @__PURE__ */ jsx91("code", { children: "holdfast-guest" }),
+        /* @__PURE__ */ jsx92("code", { children: "holdfast-guest" }),
         "."
       ] }),
-      /* @__PURE__ */ jsx91(CodeBlock, { text: clusterctl("node", "selftest", option("--pool", pool)), copyLabel: "Copy self-test command" })
+      /* @__PURE__ */ jsx92(CodeBlock, { text: clusterctl("node", "selftest", option("--pool", pool)), copyLabel: "Copy self-test command" })
     ] })
   ] });
 }
@@ -9095,8 +9156,9 @@ function Steps2() {
   const members = status2.data?.members.flatMap(({ member }) => member ? [member] : []) ?? [];
   const hosts = useHosts(members.filter((member) => !member.witness));
   if (!status2.data || !pools.data || !networks.data || !vms2.data || !repos.data || !jobs.data) {
-    const error = [status2, pools, networks, vms2, repos, jobs].find((source) => !source.data && source.error)?.error;
-    return /* @__PURE__ */ jsx91("div", { class: "card-body", children: error ? /* @__PURE__ */ jsx91(ErrorNotice, { error }) : /* @__PURE__ */ jsx91(Loading, {}) });
+    const sources = [status2, pools, networks, vms2, repos, jobs];
+    const failed = sources.find((source) => !source.data && source.error);
+    return /* @__PURE__ */ jsx92("div", { class: "card-body", children: failed ? /* @__PURE__ */ jsx92(Loaded, { from: failed, children: () => null }) : /* @__PURE__ */ jsx92(Loading, {}) });
   }
   const shared = sharedPool(pools.data.pools);
   const pool = shared ?? pools.data.pools[0];
@@ -9109,35 +9171,35 @@ function Steps2() {
     backupStep(repos.data.repos, jobs.data.jobs)
   ].filter((step) => can(step.needs));
   const next = steps.find((step) => !step.done);
-  return /* @__PURE__ */ jsxs82("ol", { class: "list", "aria-label": "Setup steps", children: [
-    steps.map((step) => /* @__PURE__ */ jsx91(StepRow, { step, isNext: step === next }, step.title)),
-    can("admin") && /* @__PURE__ */ jsx91(SelfTest, { pool: pool?.name })
+  return /* @__PURE__ */ jsxs83("ol", { class: "list", "aria-label": "Setup steps", children: [
+    steps.map((step) => /* @__PURE__ */ jsx92(StepRow, { step, isNext: step === next }, step.title)),
+    can("admin") && /* @__PURE__ */ jsx92(SelfTest, { pool: pool?.name })
   ] });
 }
 function PinnedGuide() {
   if (!usePinned()) return null;
-  return /* @__PURE__ */ jsx91(
+  return /* @__PURE__ */ jsx92(
     Card,
     {
       title: "Set up the cluster",
       description: "If you dismiss this, you find it under Setup guide.",
       flush: true,
-      actions: /* @__PURE__ */ jsx91(Button, { small: true, onClick: () => setPinned(false), children: "Dismiss guide" }),
-      children: /* @__PURE__ */ jsx91(Steps2, {})
+      actions: /* @__PURE__ */ jsx92(Button, { small: true, onClick: () => setPinned(false), children: "Dismiss guide" }),
+      children: /* @__PURE__ */ jsx92(Steps2, {})
     }
   );
 }
 function GuidePage() {
   const pinned = usePinned();
-  return /* @__PURE__ */ jsxs82(Fragment68, { children: [
-    /* @__PURE__ */ jsx91(PageHeader, { title: "Setup guide", description: "From a new node to a highly available VM with backups.", children: /* @__PURE__ */ jsx91(Button, { onClick: () => setPinned(!pinned), children: pinned ? "Hide from the overview" : "Show on the overview" }) }),
-    /* @__PURE__ */ jsx91(Card, { flush: true, children: /* @__PURE__ */ jsx91(Steps2, {}) })
+  return /* @__PURE__ */ jsxs83(Fragment68, { children: [
+    /* @__PURE__ */ jsx92(PageHeader, { title: "Setup guide", description: "From a new node to a highly available VM with backups.", children: /* @__PURE__ */ jsx92(Button, { onClick: () => setPinned(!pinned), children: pinned ? "Hide from the overview" : "Show on the overview" }) }),
+    /* @__PURE__ */ jsx92(Card, { flush: true, children: /* @__PURE__ */ jsx92(Steps2, {}) })
   ] });
 }
 
 // src/screens/overview/overview.tsx
 import { CircleCheck as CircleCheck3, ListChecks, Lock, Plus as Plus17 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment69, jsx as jsx92, jsxs as jsxs83 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment69, jsx as jsx93, jsxs as jsxs84 } from "./lib-preact-3d10af82.js";
 var RECENT_TASKS = 5;
 function Overview() {
   const me = session.value;
@@ -9145,9 +9207,9 @@ function Overview() {
   const [vms2, nodes, pools, ha, tasks] = [useVms(), useNodes(USAGE_MS), usePools(), useHa(), useTasks()];
   const jobs = useJobs().data?.jobs;
   if (!can("viewer", "any")) {
-    return /* @__PURE__ */ jsxs83(Fragment69, { children: [
-      /* @__PURE__ */ jsx92(PageHeader, { title: "Overview" }),
-      /* @__PURE__ */ jsx92(Card, { children: /* @__PURE__ */ jsx92(Empty, { icon: Lock, title: "You have no access yet", children: "Ask an administrator for a role, or for a grant on your VMs." }) })
+    return /* @__PURE__ */ jsxs84(Fragment69, { children: [
+      /* @__PURE__ */ jsx93(PageHeader, { title: "Overview" }),
+      /* @__PURE__ */ jsx93(Card, { children: /* @__PURE__ */ jsx93(Empty, { icon: Lock, title: "You have no access yet", children: "Ask an administrator for a role, or for a grant on your VMs." }) })
     ] });
   }
   const found = findings({
@@ -9159,37 +9221,37 @@ function Overview() {
   const loading = sources.some((source) => !source.data && !source.error);
   const uncertain = readOnly.value || !connected.value || sources.some((source) => source.error);
   const online = nodes.data?.nodes.filter((node) => node.state === "online").length;
-  const health = readOnly.value ? /* @__PURE__ */ jsx92(Status, { state: "failed", label: "No quorum" }) : found[0] ? /* @__PURE__ */ jsx92(Status, { state: "", tone: found[0].tone, label: plural(found.length, "issue") }) : !loading && !uncertain && /* @__PURE__ */ jsx92(Status, { state: "ok", label: "Healthy" });
-  return /* @__PURE__ */ jsxs83(Fragment69, { children: [
-    /* @__PURE__ */ jsx92(
+  const health = readOnly.value ? /* @__PURE__ */ jsx93(Status, { state: "failed", label: "No quorum" }) : found[0] ? /* @__PURE__ */ jsx93(Status, { state: "", tone: found[0].tone, label: plural(found.length, "issue") }) : !loading && !uncertain && /* @__PURE__ */ jsx93(Status, { state: "ok", label: "Healthy" });
+  return /* @__PURE__ */ jsxs84(Fragment69, { children: [
+    /* @__PURE__ */ jsx93(
       PageHeader,
       {
         title: "Overview",
         badges: health,
         description: wholeCluster && nodes.data && !readOnly.value ? `Cluster ${me?.cluster ?? ""} \xB7 ${online ?? 0} of ${plural(nodes.data.nodes.length, "node")} online` : `Cluster ${me?.cluster ?? ""}`,
-        children: !readOnly.value && (can("Vms.Create") || !!me?.create_tags.length) && /* @__PURE__ */ jsx92(Button, { variant: "primary", icon: Plus17, href: CREATE_PAGE, children: "Create VM" })
+        children: !readOnly.value && (can("Vms.Create") || !!me?.create_tags.length) && /* @__PURE__ */ jsx93(Button, { variant: "primary", icon: Plus17, href: CREATE_PAGE, children: "Create VM" })
       }
     ),
-    /* @__PURE__ */ jsx92(PinnedGuide, {}),
-    /* @__PURE__ */ jsxs83("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx92(VmCount, { vms: vms2.data?.vms }),
-      wholeCluster && /* @__PURE__ */ jsx92(ClusterCapacity, { nodes: nodes.data?.nodes ?? [], pools: pools.data?.pools ?? [] }),
-      me?.quota && /* @__PURE__ */ jsx92(QuotaUse, { quota: me.quota, used: me.used })
+    /* @__PURE__ */ jsx93(PinnedGuide, {}),
+    /* @__PURE__ */ jsxs84("div", { class: "grid small", children: [
+      /* @__PURE__ */ jsx93(VmCount, { vms: vms2.data?.vms }),
+      wholeCluster && /* @__PURE__ */ jsx93(ClusterCapacity, { nodes: nodes.data?.nodes ?? [], pools: pools.data?.pools ?? [] }),
+      me?.quota && /* @__PURE__ */ jsx93(QuotaUse, { quota: me.quota, used: me.used })
     ] }),
-    /* @__PURE__ */ jsxs83("div", { class: wholeCluster ? "split" : "stack", children: [
-      /* @__PURE__ */ jsxs83("div", { class: "stack", children: [
-        /* @__PURE__ */ jsx92(Card, { title: "Needs attention", flush: true, children: found.length > 0 ? /* @__PURE__ */ jsx92(Findings, { found }) : loading ? /* @__PURE__ */ jsx92(Loading, {}) : uncertain ? /* @__PURE__ */ jsx92(Empty, { icon: TONE_ICONS.warn, tone: "warn", title: "The current state is not known", children: sources.find((source) => source.error)?.error?.message }) : /* @__PURE__ */ jsx92(Empty, { icon: CircleCheck3, tone: "ok", title: "Nothing needs attention", children: wholeCluster ? "Nodes, VMs, pools and HA report no problems." : "Your VMs report no problems." }) }),
-        wholeCluster && /* @__PURE__ */ jsx92(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx92(Loaded, { from: nodes, children: (list) => /* @__PURE__ */ jsx92(NodeTable, { nodes: list.nodes }) }) })
+    /* @__PURE__ */ jsxs84("div", { class: wholeCluster ? "split" : "stack", children: [
+      /* @__PURE__ */ jsxs84("div", { class: "stack", children: [
+        /* @__PURE__ */ jsx93(Card, { title: "Needs attention", flush: true, children: found.length > 0 ? /* @__PURE__ */ jsx93(Findings, { found }) : loading ? /* @__PURE__ */ jsx93(Loading, {}) : uncertain ? /* @__PURE__ */ jsx93(Empty, { icon: TONE_ICONS.warn, tone: "warn", title: "The current state is not known", children: sources.find((source) => source.error)?.error?.message }) : /* @__PURE__ */ jsx93(Empty, { icon: CircleCheck3, tone: "ok", title: "Nothing needs attention", children: wholeCluster ? "Nodes, VMs, pools and HA report no problems." : "Your VMs report no problems." }) }),
+        wholeCluster && /* @__PURE__ */ jsx93(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx93(Loaded, { from: nodes, children: (list) => /* @__PURE__ */ jsx93(NodeTable, { nodes: list.nodes }) }) })
       ] }),
-      can("Monitoring.ListLosses") && /* @__PURE__ */ jsx92(Losses, {})
+      can("Monitoring.ListLosses") && /* @__PURE__ */ jsx93(Losses, {})
     ] }),
-    /* @__PURE__ */ jsx92(
+    /* @__PURE__ */ jsx93(
       Card,
       {
         title: "Recent tasks",
         flush: true,
-        actions: /* @__PURE__ */ jsx92(Button, { small: true, href: "/tasks", children: "View all" }),
-        children: /* @__PURE__ */ jsx92(Loaded, { from: tasks, children: (list) => list.tasks.length > 0 ? /* @__PURE__ */ jsx92(TaskTable, { tasks: list.tasks.slice(0, RECENT_TASKS) }) : /* @__PURE__ */ jsx92(Empty, { icon: ListChecks, title: "No tasks yet" }) })
+        actions: /* @__PURE__ */ jsx93(Button, { small: true, href: "/tasks", children: "View all" }),
+        children: /* @__PURE__ */ jsx93(Loaded, { from: tasks, children: (list) => list.tasks.length > 0 ? /* @__PURE__ */ jsx93(TaskTable, { tasks: list.tasks.slice(0, RECENT_TASKS) }) : /* @__PURE__ */ jsx93(Empty, { icon: ListChecks, title: "No tasks yet" }) })
       }
     )
   ] });
@@ -9199,7 +9261,7 @@ function Overview() {
 import { ListChecks as ListChecks2, SearchX as SearchX2 } from "./lib-lucide-04e4c0bf.js";
 
 // src/screens/tasks/unfinished.tsx
-import { jsx as jsx93 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx94 } from "./lib-preact-3d10af82.js";
 function resolve(task, forget) {
   const label = forget ? "Forget" : "Resolve";
   const cleanup = task.pending.join(", ") || "nothing";
@@ -9222,7 +9284,7 @@ var COLUMNS19 = [
   {
     title: "Actions",
     right: true,
-    cell: (task) => /* @__PURE__ */ jsx93(ActionMenu, { label: `Actions for task ${task.task_id}`, actions: [resolve(task, false), resolve(task, true)] })
+    cell: (task) => /* @__PURE__ */ jsx94(ActionMenu, { label: `Actions for task ${task.task_id}`, actions: [resolve(task, false), resolve(task, true)] })
   }
 ];
 function Unfinished() {
@@ -9230,40 +9292,40 @@ function Unfinished() {
   const { data } = useResource(path, { everyMs: 5e3 });
   const rows = data?.operations.filter((task) => task.note) ?? [];
   if (rows.length === 0) return null;
-  return /* @__PURE__ */ jsx93(Card, { title: "Unfinished operations", flush: true, children: /* @__PURE__ */ jsx93(Table, { label: "Unfinished operations", rows, columns: COLUMNS19, rowKey: (task) => task.id, sortBy: "Task" }) });
+  return /* @__PURE__ */ jsx94(Card, { title: "Unfinished operations", flush: true, children: /* @__PURE__ */ jsx94(Table, { label: "Unfinished operations", rows, columns: COLUMNS19, rowKey: (task) => task.id, sortBy: "Task" }) });
 }
 
 // src/screens/tasks/list.tsx
-import { Fragment as Fragment70, jsx as jsx94, jsxs as jsxs84 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment70, jsx as jsx95, jsxs as jsxs85 } from "./lib-preact-3d10af82.js";
 var LIMIT3 = 1e3;
-var STATES3 = ["", "running", "failed", "done"].map((value) => ({ value, label: capitalize(value || "all") }));
+var STATES2 = ["", "running", "failed", "done"].map((value) => ({ value, label: capitalize(value || "all") }));
 function TaskList() {
   const resource = useTasks(LIMIT3);
   const state = query("state");
   const words2 = query("q").toLowerCase().split(/\s+/);
-  return /* @__PURE__ */ jsxs84(Fragment70, { children: [
-    /* @__PURE__ */ jsx94(PageHeader, { title: "Tasks", description: "Running and recent work on all nodes." }),
-    /* @__PURE__ */ jsx94(Unfinished, {}),
-    /* @__PURE__ */ jsxs84("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsx94(SearchBox, { label: "Filter tasks", value: query("q"), onChange: (text2) => setQuery("q", text2) }),
-      /* @__PURE__ */ jsx94(Segmented, { label: "State", options: STATES3, value: state, onChange: (value) => setQuery("state", value) })
+  return /* @__PURE__ */ jsxs85(Fragment70, { children: [
+    /* @__PURE__ */ jsx95(PageHeader, { title: "Tasks", description: "Running and recent work on all nodes." }),
+    /* @__PURE__ */ jsx95(Unfinished, {}),
+    /* @__PURE__ */ jsxs85("div", { class: "row wrap", children: [
+      /* @__PURE__ */ jsx95(SearchBox, { label: "Filter tasks", value: query("q"), onChange: (text2) => setQuery("q", text2) }),
+      /* @__PURE__ */ jsx95(Segmented, { label: "State", options: STATES2, value: state, onChange: (value) => setQuery("state", value) })
     ] }),
-    /* @__PURE__ */ jsx94(Card, { flush: true, children: /* @__PURE__ */ jsx94(Loaded, { from: resource, children: ({ tasks }) => {
+    /* @__PURE__ */ jsx95(Card, { flush: true, children: /* @__PURE__ */ jsx95(Loaded, { from: resource, children: ({ tasks }) => {
       const shown3 = tasks.filter((task) => {
         const text2 = [taskTitle(task), task.task_id, task.kind, task.node, task.user, task.error].join(" ").toLowerCase();
         return (!state || task.state === state) && words2.every((word) => text2.includes(word));
       });
-      if (shown3.length > 0) return /* @__PURE__ */ jsx94(TaskTable, { tasks: shown3 });
+      if (shown3.length > 0) return /* @__PURE__ */ jsx95(TaskTable, { tasks: shown3 });
       if (tasks.length > 0)
-        return /* @__PURE__ */ jsx94(Empty, { icon: SearchX2, title: "No task matches", children: "Change the filter or the state." });
-      return /* @__PURE__ */ jsx94(Empty, { icon: ListChecks2, title: "No tasks yet", children: "Starts, migrations and other work that takes time appear here with their logs." });
+        return /* @__PURE__ */ jsx95(Empty, { icon: SearchX2, title: "No task matches", children: "Change the filter or the state." });
+      return /* @__PURE__ */ jsx95(Empty, { icon: ListChecks2, title: "No tasks yet", children: "Starts, migrations and other work that takes time appear here with their logs." });
     } }) })
   ] });
 }
 
 // src/screens/tasks/task.tsx
 import { CircleX } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment71, jsx as jsx95, jsxs as jsxs85 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment71, jsx as jsx96, jsxs as jsxs86 } from "./lib-preact-3d10af82.js";
 var cancel2 = (task) => action({
   label: "Cancel task",
   title: `Cancel task ${task.task_id}`,
@@ -9277,8 +9339,8 @@ var cancel2 = (task) => action({
   run: () => api.post(url`/tasks/${task.task_id}/cancel`).then(() => void 0)
 });
 function Subject({ task: { kind, subject } }) {
-  if (kind.startsWith("vm.") && kind !== "vm.delete") return /* @__PURE__ */ jsx95("a", { href: url`/vms/${subject}`, children: subject });
-  return /^(node|ha)\./.test(kind) ? /* @__PURE__ */ jsx95("a", { href: url`/nodes/${subject}`, children: subject }) : /* @__PURE__ */ jsx95(Fragment71, { children: subject });
+  if (kind.startsWith("vm.") && kind !== "vm.delete") return /* @__PURE__ */ jsx96("a", { href: url`/vms/${subject}`, children: subject });
+  return /^(node|ha)\./.test(kind) ? /* @__PURE__ */ jsx96("a", { href: url`/nodes/${subject}`, children: subject }) : /* @__PURE__ */ jsx96(Fragment71, { children: subject });
 }
 function indented(json) {
   try {
@@ -9290,38 +9352,38 @@ function indented(json) {
 function TaskPage({ id }) {
   const resource = useResource(url`/tasks/${id}`);
   const known = resource.data;
-  return /* @__PURE__ */ jsxs85(Fragment71, { children: [
-    /* @__PURE__ */ jsx95(
+  return /* @__PURE__ */ jsxs86(Fragment71, { children: [
+    /* @__PURE__ */ jsx96(
       PageHeader,
       {
         title: known ? taskTitle(known) : `Task ${id}`,
         back: { label: "Tasks", href: "/tasks" },
-        badges: known && /* @__PURE__ */ jsx95(Status, { state: known.state }),
-        children: known && /* @__PURE__ */ jsx95(ActionBar, { actions: [cancel2(known)] })
+        badges: known && /* @__PURE__ */ jsx96(Status, { state: known.state }),
+        children: known && /* @__PURE__ */ jsx96(ActionBar, { actions: [cancel2(known)] })
       }
     ),
-    /* @__PURE__ */ jsx95(Loaded, { from: resource, children: (task) => /* @__PURE__ */ jsxs85("div", { class: "split", children: [
-      /* @__PURE__ */ jsx95(Card, { title: "Log", children: /* @__PURE__ */ jsx95(TaskLog, { id }) }),
-      /* @__PURE__ */ jsxs85("div", { class: "stack", children: [
-        /* @__PURE__ */ jsxs85(Card, { title: "Details", children: [
-          /* @__PURE__ */ jsx95(
+    /* @__PURE__ */ jsx96(Loaded, { from: resource, children: (task) => /* @__PURE__ */ jsxs86("div", { class: "split", children: [
+      /* @__PURE__ */ jsx96(Card, { title: "Log", children: /* @__PURE__ */ jsx96(TaskLog, { id }) }),
+      /* @__PURE__ */ jsxs86("div", { class: "stack", children: [
+        /* @__PURE__ */ jsxs86(Card, { title: "Details", children: [
+          /* @__PURE__ */ jsx96(
             Facts,
             {
               items: [
-                ["ID", /* @__PURE__ */ jsx95("code", { children: task.task_id })],
-                ["Kind", /* @__PURE__ */ jsx95("code", { children: task.kind })],
-                ["Subject", /* @__PURE__ */ jsx95(Subject, { task })],
+                ["ID", /* @__PURE__ */ jsx96("code", { children: task.task_id })],
+                ["Kind", /* @__PURE__ */ jsx96("code", { children: task.kind })],
+                ["Subject", /* @__PURE__ */ jsx96(Subject, { task })],
                 ["Node", task.node],
                 ["User", task.user],
                 ["Started", dateTime(task.started_unix_ms)],
-                ["Duration", /* @__PURE__ */ jsx95(TaskDuration, { task })],
-                ["Reason code", task.reason && /* @__PURE__ */ jsx95("code", { children: task.reason })]
+                ["Duration", /* @__PURE__ */ jsx96(TaskDuration, { task })],
+                ["Reason code", task.reason && /* @__PURE__ */ jsx96("code", { children: task.reason })]
               ]
             }
           ),
-          /* @__PURE__ */ jsx95(Command, { text: clusterctl("task", "log", id) })
+          /* @__PURE__ */ jsx96(Command, { text: clusterctl("task", "log", id) })
         ] }),
-        task.result && /* @__PURE__ */ jsx95(Card, { title: "Result", children: /* @__PURE__ */ jsx95(CodeBlock, { text: indented(task.result) }) })
+        task.result && /* @__PURE__ */ jsx96(Card, { title: "Result", children: /* @__PURE__ */ jsx96(CodeBlock, { text: indented(task.result) }) })
       ] })
     ] }) })
   ] });
@@ -9333,7 +9395,7 @@ import { Monitor as Monitor5, Plus as Plus22 } from "./lib-lucide-04e4c0bf.js";
 // src/screens/vms/console.tsx
 import { ClipboardPaste, ExternalLink, Scaling } from "./lib-lucide-04e4c0bf.js";
 import { useEffect as useEffect19, useRef as useRef10, useState as useState22 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment72, jsx as jsx96, jsxs as jsxs86 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment72, jsx as jsx97, jsxs as jsxs87 } from "./lib-preact-3d10af82.js";
 async function pasteInto(terminal) {
   try {
     terminal?.paste(await navigator.clipboard.readText());
@@ -9360,12 +9422,12 @@ function Console({ vm, start: start2, end: end2 }) {
   const runs = ["started", "migrating", "stopping"].includes(vm.phase);
   useEffect19(() => runs ? terminal?.attach(vm.name, setLine) : void 0, [terminal, runs, vm.node]);
   const stty = `stty cols ${size.cols} rows ${size.rows}`;
-  return /* @__PURE__ */ jsxs86("div", { ref: frame, class: "stack tight vm-console", children: [
-    /* @__PURE__ */ jsxs86("div", { class: "row wrap", children: [
+  return /* @__PURE__ */ jsxs87("div", { ref: frame, class: "stack tight vm-console", children: [
+    /* @__PURE__ */ jsxs87("div", { class: "row wrap", children: [
       start2,
-      /* @__PURE__ */ jsx96("span", { class: "grow nowrap vm-line", role: "status", children: line.connected ? /* @__PURE__ */ jsx96(Status, { state: "ok", label: `Connected to ${vm.node}` }) : /* @__PURE__ */ jsx96(Status, { state: runs ? "starting" : "stopped", label: runs ? "Connecting" : "Not running" }) }),
-      /* @__PURE__ */ jsx96(Button, { icon: ClipboardPaste, disabled: !line.connected, onClick: () => void pasteInto(terminal), children: "Paste" }),
-      /* @__PURE__ */ jsx96(
+      /* @__PURE__ */ jsx97("span", { class: "grow nowrap vm-line", role: "status", children: line.connected ? /* @__PURE__ */ jsx97(Status, { state: "ok", label: `Connected to ${vm.node}` }) : /* @__PURE__ */ jsx97(Status, { state: runs ? "starting" : "stopped", label: runs ? "Connecting" : "Not running" }) }),
+      /* @__PURE__ */ jsx97(Button, { icon: ClipboardPaste, disabled: !line.connected, onClick: () => void pasteInto(terminal), children: "Paste" }),
+      /* @__PURE__ */ jsx97(
         Button,
         {
           class: "wide-only",
@@ -9378,22 +9440,22 @@ function Console({ vm, start: start2, end: end2 }) {
       ),
       end2
     ] }),
-    line.problem && /* @__PURE__ */ jsx96(Notice, { tone: "warn", children: line.problem }),
-    /* @__PURE__ */ jsxs86("div", { class: "vm-screen", children: [
-      /* @__PURE__ */ jsx96("div", { ref: host }),
-      !runs && /* @__PURE__ */ jsx96("p", { children: "The console connects when the VM runs." })
+    line.problem && /* @__PURE__ */ jsx97(Notice, { tone: "warn", children: line.problem }),
+    /* @__PURE__ */ jsxs87("div", { class: "vm-screen", children: [
+      /* @__PURE__ */ jsx97("div", { ref: host }),
+      !runs && /* @__PURE__ */ jsx97("p", { children: "The console connects when the VM runs." })
     ] }),
-    /* @__PURE__ */ jsxs86("p", { class: "hint wide-only", children: [
+    /* @__PURE__ */ jsxs87("p", { class: "hint wide-only", children: [
       "If the screen is empty, press ",
-      /* @__PURE__ */ jsx96("kbd", { children: "Enter" }),
+      /* @__PURE__ */ jsx97("kbd", { children: "Enter" }),
       ". ",
-      /* @__PURE__ */ jsx96("kbd", { children: "Ctrl-Shift-C" }),
+      /* @__PURE__ */ jsx97("kbd", { children: "Ctrl-Shift-C" }),
       " copies, ",
-      /* @__PURE__ */ jsx96("kbd", { children: "Ctrl-Shift-V" }),
+      /* @__PURE__ */ jsx97("kbd", { children: "Ctrl-Shift-V" }),
       " pastes, and ",
-      /* @__PURE__ */ jsx96("kbd", { children: "Ctrl-]" }),
+      /* @__PURE__ */ jsx97("kbd", { children: "Ctrl-]" }),
       " leaves the console. In a shell: ",
-      /* @__PURE__ */ jsx96("code", { children: clusterctl("vm", "console", vm.name) })
+      /* @__PURE__ */ jsx97("code", { children: clusterctl("vm", "console", vm.name) })
     ] })
   ] });
 }
@@ -9419,10 +9481,10 @@ function ConsoleLog({ vm }) {
     );
     return () => stop.abort();
   }, [vm]);
-  return /* @__PURE__ */ jsxs86(Card, { title: "Console log", description: "The latest output of the VM on its current node.", children: [
-    /* @__PURE__ */ jsx96(ErrorNotice, { error }),
-    text2 === void 0 ? !error && /* @__PURE__ */ jsx96(Loading, {}) : /* @__PURE__ */ jsx96(Log, { label: "Console log", text: text2 || "There is no output yet." }),
-    /* @__PURE__ */ jsx96(Command, { text: clusterctl("vm", "log", vm.name, "--tail", LOG_BYTES) })
+  return /* @__PURE__ */ jsxs87(Card, { title: "Console log", description: "The latest output of the VM on its current node.", children: [
+    /* @__PURE__ */ jsx97(ErrorNotice, { error }),
+    text2 === void 0 ? !error && /* @__PURE__ */ jsx97(Loading, {}) : /* @__PURE__ */ jsx97(Log, { label: "Console log", text: text2 || "There is no output yet." }),
+    /* @__PURE__ */ jsx97(Command, { text: clusterctl("vm", "log", vm.name, "--tail", LOG_BYTES) })
   ] });
 }
 var VIEWS = [
@@ -9430,28 +9492,28 @@ var VIEWS = [
   { value: "log", label: "Log" }
 ];
 function ConsoleTab({ vm }) {
-  if (!can("Vms.Console", vm)) return /* @__PURE__ */ jsx96(ConsoleLog, { vm });
+  if (!can("Vms.Console", vm)) return /* @__PURE__ */ jsx97(ConsoleLog, { vm });
   const view = query("view");
-  const views = /* @__PURE__ */ jsx96(Segmented, { label: "View", options: VIEWS, value: view, onChange: (to) => setQuery("view", to) });
+  const views = /* @__PURE__ */ jsx97(Segmented, { label: "View", options: VIEWS, value: view, onChange: (to) => setQuery("view", to) });
   if (view === "log") {
-    return /* @__PURE__ */ jsxs86(Fragment72, { children: [
+    return /* @__PURE__ */ jsxs87(Fragment72, { children: [
       views,
-      /* @__PURE__ */ jsx96(ConsoleLog, { vm })
+      /* @__PURE__ */ jsx97(ConsoleLog, { vm })
     ] });
   }
   const popOut = () => open(url`/vms/${vm.name}/console/window`, `console-${vm.name}`, "popup,width=960,height=640");
-  return /* @__PURE__ */ jsx96(
+  return /* @__PURE__ */ jsx97(
     Console,
     {
       vm,
       start: views,
-      end: /* @__PURE__ */ jsx96(Button, { class: "wide-only", icon: ExternalLink, onClick: popOut, children: "Pop out" })
+      end: /* @__PURE__ */ jsx97(Button, { class: "wide-only", icon: ExternalLink, onClick: popOut, children: "Pop out" })
     }
   );
 }
 function ConsoleWindow({ name }) {
   useTitle(`Console of ${name}`);
-  return /* @__PURE__ */ jsx96("div", { class: "vm-window", children: /* @__PURE__ */ jsx96(Loaded, { from: useVm(name), children: (vm) => can("Vms.Console", vm) ? /* @__PURE__ */ jsx96(Console, { vm, start: /* @__PURE__ */ jsx96("h1", { children: vm.name }) }) : /* @__PURE__ */ jsx96(Empty, { title: "Your role does not allow this console" }) }) });
+  return /* @__PURE__ */ jsx97("div", { class: "vm-window", children: /* @__PURE__ */ jsx97(Loaded, { from: useVm(name), children: (vm) => can("Vms.Console", vm) ? /* @__PURE__ */ jsx97(Console, { vm, start: /* @__PURE__ */ jsx97("h1", { children: vm.name }) }) : /* @__PURE__ */ jsx97(Empty, { title: "Your role does not allow this console" }) }) });
 }
 
 // src/screens/vms/create/page.tsx
@@ -9495,17 +9557,17 @@ async function hashPassword(password) {
 
 // src/screens/vms/hardware/edit.tsx
 import { Pencil as Pencil14 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment73, jsx as jsx97, jsxs as jsxs87 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment73, jsx as jsx98, jsxs as jsxs88 } from "./lib-preact-3d10af82.js";
 function Preview2(props) {
   const { answer, error } = useDryRun(props.change, props.check);
   useReport(isRefusal(error), props.onRefused);
   const { effects = [], pending = "" } = answer ?? {};
   if (error instanceof ApiError && error.status === 412)
-    return /* @__PURE__ */ jsx97(Notice, { tone: "danger", children: "The VM has been changed meanwhile. Close this dialog and open it again." });
+    return /* @__PURE__ */ jsx98(Notice, { tone: "danger", children: "The VM has been changed meanwhile. Close this dialog and open it again." });
   if (error instanceof ApiError && error.refusals.length > 0)
-    return /* @__PURE__ */ jsx97(Notice, { tone: "danger", children: /* @__PURE__ */ jsx97(Lines, { lines: error.refusals.map(({ reason }) => reason) }) });
-  if (effects.length === 0 && !pending) return /* @__PURE__ */ jsx97(ErrorNotice, { error });
-  return /* @__PURE__ */ jsx97(Notice, { children: /* @__PURE__ */ jsx97(Lines, { lines: [...effects, pending] }) });
+    return /* @__PURE__ */ jsx98(Notice, { tone: "danger", children: /* @__PURE__ */ jsx98(Lines, { lines: error.refusals.map(({ reason }) => reason) }) });
+  if (effects.length === 0 && !pending) return /* @__PURE__ */ jsx98(ErrorNotice, { error });
+  return /* @__PURE__ */ jsx98(Notice, { children: /* @__PURE__ */ jsx98(Lines, { lines: [...effects, pending] }) });
 }
 function edit2({ vm, spec, revision }, editing) {
   const write = (edits, dry_run, signal12) => api.patch(withQuery(nextDocumentUrl(vm.name), { dry_run }), mergePatch(spec, edits), {
@@ -9521,9 +9583,9 @@ function edit2({ vm, spec, revision }, editing) {
     vm,
     form: (form) => {
       const edits = editing.edits(form.values);
-      return /* @__PURE__ */ jsxs87(Fragment73, { children: [
+      return /* @__PURE__ */ jsxs88(Fragment73, { children: [
         editing.form?.(form),
-        /* @__PURE__ */ jsx97(
+        /* @__PURE__ */ jsx98(
           Preview2,
           {
             change: ready(form.values) && JSON.stringify(edits),
@@ -9547,7 +9609,7 @@ function edit2({ vm, spec, revision }, editing) {
 }
 
 // src/screens/vms/hardware/cloud-init.tsx
-import { Fragment as Fragment74, jsx as jsx98, jsxs as jsxs88 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment74, jsx as jsx99, jsxs as jsxs89 } from "./lib-preact-3d10af82.js";
 function guestValues(present = {}) {
   const addresses = present.addresses ?? [];
   return {
@@ -9589,10 +9651,10 @@ function GuestFields(props) {
     value: guest[key2],
     onChange: (value) => onChange({ ...guest, [key2]: value })
   });
-  return /* @__PURE__ */ jsxs88(Fragment74, { children: [
-    /* @__PURE__ */ jsxs88(Columns, { children: [
-      !container && /* @__PURE__ */ jsx98(TextField, { label: "Guest user", placeholder: "The image's default", ...bind("user") }),
-      /* @__PURE__ */ jsx98(
+  return /* @__PURE__ */ jsxs89(Fragment74, { children: [
+    /* @__PURE__ */ jsxs89(Columns, { children: [
+      !container && /* @__PURE__ */ jsx99(TextField, { label: "Guest user", placeholder: "The image's default", ...bind("user") }),
+      /* @__PURE__ */ jsx99(
         TextField,
         {
           label: container ? "Root password" : "Guest password",
@@ -9604,7 +9666,7 @@ function GuestFields(props) {
         }
       )
     ] }),
-    /* @__PURE__ */ jsx98(
+    /* @__PURE__ */ jsx99(
       TextField,
       {
         label: "SSH public keys",
@@ -9615,17 +9677,17 @@ function GuestFields(props) {
         ...bind("keys")
       }
     ),
-    /* @__PURE__ */ jsxs88(Columns, { children: [
-      /* @__PURE__ */ jsx98(TextField, { label: "IP addresses", placeholder: "dhcp", hint: "Such as 192.0.2.10/24.", ...bind("addresses") }),
-      /* @__PURE__ */ jsx98(TextField, { label: "Gateway", error: gatewayProblem(guest), ...bind("gateways") })
+    /* @__PURE__ */ jsxs89(Columns, { children: [
+      /* @__PURE__ */ jsx99(TextField, { label: "IP addresses", placeholder: "dhcp", hint: "Such as 192.0.2.10/24.", ...bind("addresses") }),
+      /* @__PURE__ */ jsx99(TextField, { label: "Gateway", error: gatewayProblem(guest), ...bind("gateways") })
     ] }),
-    /* @__PURE__ */ jsxs88(More, { label: container ? "Host name and DNS" : "Host name, DNS and user data", children: [
-      /* @__PURE__ */ jsxs88(Columns, { children: [
-        /* @__PURE__ */ jsx98(TextField, { label: "Host name", placeholder: "The VM's name", ...bind("hostname") }),
-        /* @__PURE__ */ jsx98(TextField, { label: "DNS servers", ...bind("dns") }),
-        /* @__PURE__ */ jsx98(TextField, { label: "Search domains", ...bind("search") })
+    /* @__PURE__ */ jsxs89(More, { label: container ? "Host name and DNS" : "Host name, DNS and user data", children: [
+      /* @__PURE__ */ jsxs89(Columns, { children: [
+        /* @__PURE__ */ jsx99(TextField, { label: "Host name", placeholder: "The VM's name", ...bind("hostname") }),
+        /* @__PURE__ */ jsx99(TextField, { label: "DNS servers", ...bind("dns") }),
+        /* @__PURE__ */ jsx99(TextField, { label: "Search domains", ...bind("search") })
       ] }),
-      !container && /* @__PURE__ */ jsx98(
+      !container && /* @__PURE__ */ jsx99(
         TextField,
         {
           label: "User data",
@@ -9648,7 +9710,7 @@ function editCloudInit(subject) {
     description: "The guest reads these settings when it boots.",
     wide: true,
     initial: { guest: initial3 },
-    form: (form) => /* @__PURE__ */ jsx98(GuestFields, { hasPassword: !!present?.password_hash, ...form.bind("guest") }),
+    form: (form) => /* @__PURE__ */ jsx99(GuestFields, { hasPassword: !!present?.password_hash, ...form.bind("guest") }),
     valid: ({ guest }) => isGuestValid(guest),
     // Only what the user has changed: the fields cannot express every way to write these keys.
     edits: ({ guest }) => Object.fromEntries(
@@ -9662,7 +9724,7 @@ function editCloudInit(subject) {
 }
 
 // src/screens/vms/container/settings.tsx
-import { Fragment as Fragment75, jsx as jsx99, jsxs as jsxs89 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment75, jsx as jsx100, jsxs as jsxs90 } from "./lib-preact-3d10af82.js";
 var RESTART = [
   { value: "", label: "Default: always" },
   { value: "always", label: "Always" },
@@ -9717,8 +9779,8 @@ function ProcessFields({ value: process, onChange, application }) {
     ...bind(key2)
   });
   const usual = application ? "The image's" : "The system's";
-  return /* @__PURE__ */ jsxs89(Fragment75, { children: [
-    /* @__PURE__ */ jsx99(
+  return /* @__PURE__ */ jsxs90(Fragment75, { children: [
+    /* @__PURE__ */ jsx100(
       RowsField,
       {
         label: "Environment",
@@ -9726,30 +9788,30 @@ function ProcessFields({ value: process, onChange, application }) {
         hint: "Whoever can see the container can read the values.",
         blank: { name: "", value: "" },
         ...bind("env"),
-        children: (bindRow) => /* @__PURE__ */ jsxs89(Fragment75, { children: [
-          /* @__PURE__ */ jsx99(TextField, { label: "Variable", required: true, mono: true, pattern: "[^=\\s]+", ...bindRow("name") }),
-          /* @__PURE__ */ jsx99(TextField, { label: "Value", mono: true, ...bindRow("value") })
+        children: (bindRow) => /* @__PURE__ */ jsxs90(Fragment75, { children: [
+          /* @__PURE__ */ jsx100(TextField, { label: "Variable", required: true, mono: true, pattern: "[^=\\s]+", ...bindRow("name") }),
+          /* @__PURE__ */ jsx100(TextField, { label: "Value", mono: true, ...bindRow("value") })
         ] })
       }
     ),
-    application && /* @__PURE__ */ jsx99(SelectField, { label: "Restart when it ends", options: RESTART, ...bind("restart") }),
-    /* @__PURE__ */ jsxs89(More, { label: application ? "Command, user and stop signal" : "Init and stop signal", children: [
-      application && /* @__PURE__ */ jsx99(TextField, { label: "Entry point", placeholder: usual, ...words2("entrypoint") }),
-      /* @__PURE__ */ jsx99(TextField, { label: "Command", placeholder: application ? usual : "/sbin/init", ...words2("command") }),
-      application && /* @__PURE__ */ jsxs89(Columns, { children: [
-        /* @__PURE__ */ jsx99(TextField, { label: "Run as", placeholder: usual, hint: "USER or USER:GROUP.", ...bind("user") }),
-        /* @__PURE__ */ jsx99(TextField, { label: "Working directory", placeholder: usual, ...bind("workdir") })
+    application && /* @__PURE__ */ jsx100(SelectField, { label: "Restart when it ends", options: RESTART, ...bind("restart") }),
+    /* @__PURE__ */ jsxs90(More, { label: application ? "Command, user and stop signal" : "Init and stop signal", children: [
+      application && /* @__PURE__ */ jsx100(TextField, { label: "Entry point", placeholder: usual, ...words2("entrypoint") }),
+      /* @__PURE__ */ jsx100(TextField, { label: "Command", placeholder: application ? usual : "/sbin/init", ...words2("command") }),
+      application && /* @__PURE__ */ jsxs90(Columns, { children: [
+        /* @__PURE__ */ jsx100(TextField, { label: "Run as", placeholder: usual, hint: "USER or USER:GROUP.", ...bind("user") }),
+        /* @__PURE__ */ jsx100(TextField, { label: "Working directory", placeholder: usual, ...bind("workdir") })
       ] }),
-      /* @__PURE__ */ jsxs89(Columns, { children: [
-        /* @__PURE__ */ jsx99(TextField, { label: "Stop signal", placeholder: usual, ...bind("stopSignal") }),
-        /* @__PURE__ */ jsx99(TextField, { label: "Time until SIGKILL", placeholder: "50s", ...bind("stopTimeout") })
+      /* @__PURE__ */ jsxs90(Columns, { children: [
+        /* @__PURE__ */ jsx100(TextField, { label: "Stop signal", placeholder: usual, ...bind("stopSignal") }),
+        /* @__PURE__ */ jsx100(TextField, { label: "Time until SIGKILL", placeholder: "50s", ...bind("stopTimeout") })
       ] })
     ] })
   ] });
 }
 function containerFacts(container) {
   const guest = guestValues(container);
-  const code = (words2) => words2 && /* @__PURE__ */ jsx99("code", { children: joinWords(words2) || "None" });
+  const code = (words2) => words2 && /* @__PURE__ */ jsx100("code", { children: joinWords(words2) || "None" });
   return [
     ["Entry point", code(container.entrypoint)],
     ["Command", code(container.command)],
@@ -9778,9 +9840,9 @@ function editContainer(subject, present) {
     description: "The container reads these settings when it starts.",
     wide: true,
     initial: initial3,
-    form: (form) => /* @__PURE__ */ jsxs89(Fragment75, { children: [
-      /* @__PURE__ */ jsx99(ProcessFields, { application: present.kind === "application", ...form.bind("process") }),
-      /* @__PURE__ */ jsx99(GuestFields, { container: true, hasPassword: !!present.password_hash, ...form.bind("guest") })
+    form: (form) => /* @__PURE__ */ jsxs90(Fragment75, { children: [
+      /* @__PURE__ */ jsx100(ProcessFields, { application: present.kind === "application", ...form.bind("process") }),
+      /* @__PURE__ */ jsx100(GuestFields, { container: true, hasPassword: !!present.password_hash, ...form.bind("guest") })
     ] }),
     valid: ({ guest, process }) => isGuestValid(guest) && isProcessValid(process),
     // Only what the user has changed: the fields cannot express every way to write these keys.
@@ -9796,7 +9858,7 @@ function editContainer(subject, present) {
 
 // src/screens/vms/migrate.tsx
 import { ArrowRightLeft as ArrowRightLeft3 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment76, jsx as jsx100, jsxs as jsxs90 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment76, jsx as jsx101, jsxs as jsxs91 } from "./lib-preact-3d10af82.js";
 var INITIAL = {
   target: "",
   withDisks: false,
@@ -9821,7 +9883,7 @@ function NodeField({ except, ...field }) {
     const note = state === "online" ? free : state;
     return { value: name, label: note ? `${name} (${note})` : name, disabled: state !== "online" };
   });
-  return /* @__PURE__ */ jsx100(SelectField, { ...field, options: [{ value: "", label: "Let the cluster choose" }, ...options3] });
+  return /* @__PURE__ */ jsx101(SelectField, { ...field, options: [{ value: "", label: "Let the cluster choose" }, ...options3] });
 }
 var GIGABIT_MIB_S = 112;
 function Checked({ check: check3 }) {
@@ -9833,8 +9895,8 @@ function Checked({ check: check3 }) {
     !check3.offline && `${bytes(check3.used_bytes)} of memory`,
     (check3.offline || check3.disk_bytes > 0) && `${bytes(check3.disk_bytes)} of disks`
   ];
-  return /* @__PURE__ */ jsxs90(Notice, { tone: "ok", title: `It can move from ${check3.source} to ${check3.target}`, children: [
-    /* @__PURE__ */ jsxs90("p", { children: [
+  return /* @__PURE__ */ jsxs91(Notice, { tone: "ok", title: `It can move from ${check3.source} to ${check3.target}`, children: [
+    /* @__PURE__ */ jsxs91("p", { children: [
       data.filter(Boolean).join(" and "),
       " to send: about ",
       time,
@@ -9843,7 +9905,7 @@ function Checked({ check: check3 }) {
       ".",
       check3.copy_bytes > 0 && ` This includes copying ${bytes(check3.copy_bytes)} of replicated disks first, at ${bytes(copyRate)}/s.`
     ] }),
-    /* @__PURE__ */ jsx100("ul", { class: "vm-bullets", children: check3.checks.map((line) => /* @__PURE__ */ jsx100("li", { children: capitalize(line) }, line)) })
+    /* @__PURE__ */ jsx101("ul", { class: "vm-bullets", children: check3.checks.map((line) => /* @__PURE__ */ jsx101("li", { children: capitalize(line) }, line)) })
   ] });
 }
 function Fields3({ vm, form }) {
@@ -9854,19 +9916,19 @@ function Fields3({ vm, form }) {
     (signal12) => api.post(url`/vms/${vm.name}/check-migration`, request2, { signal: signal12 })
   );
   useReport(!!answer, (checked) => form.set({ checked }));
-  return /* @__PURE__ */ jsxs90(Fragment76, { children: [
-    /* @__PURE__ */ jsx100(NodeField, { label: "Target node", except: vm.node, ...form.bind("target") }),
-    answer && /* @__PURE__ */ jsx100(Checked, { check: answer }),
-    !!error && /* @__PURE__ */ jsx100(Notice, { tone: "danger", title: "It cannot move", children: messageOf(error) }),
-    !answer && !error && /* @__PURE__ */ jsx100(Notice, { tone: "neutral", children: "Checking whether it can move\u2026" }),
-    /* @__PURE__ */ jsxs90(More, { children: [
-      /* @__PURE__ */ jsxs90(Columns, { children: [
-        live && /* @__PURE__ */ jsx100(NumberField, { label: "Downtime in ms", min: 1, placeholder: "Cluster's setting", ...form.bind("downtime") }),
-        /* @__PURE__ */ jsx100(NumberField, { label: "Bandwidth in MiB/s", min: 1, placeholder: "Cluster's setting", ...form.bind("bandwidth") })
+  return /* @__PURE__ */ jsxs91(Fragment76, { children: [
+    /* @__PURE__ */ jsx101(NodeField, { label: "Target node", except: vm.node, ...form.bind("target") }),
+    answer && /* @__PURE__ */ jsx101(Checked, { check: answer }),
+    !!error && /* @__PURE__ */ jsx101(Notice, { tone: "danger", title: "It cannot move", children: messageOf(error) }),
+    !answer && !error && /* @__PURE__ */ jsx101(Notice, { tone: "neutral", children: "Checking whether it can move\u2026" }),
+    /* @__PURE__ */ jsxs91(More, { children: [
+      /* @__PURE__ */ jsxs91(Columns, { children: [
+        live && /* @__PURE__ */ jsx101(NumberField, { label: "Downtime in ms", min: 1, placeholder: "Cluster's setting", ...form.bind("downtime") }),
+        /* @__PURE__ */ jsx101(NumberField, { label: "Bandwidth in MiB/s", min: 1, placeholder: "Cluster's setting", ...form.bind("bandwidth") })
       ] }),
-      !request2.target && /* @__PURE__ */ jsx100(CheckField, { label: "Copy disks that are in local pools", ...form.bind("withDisks") }),
-      live && /* @__PURE__ */ jsx100(CheckField, { label: "Compress when the network is slow", ...form.bind("compress") }),
-      live && /* @__PURE__ */ jsx100(
+      !request2.target && /* @__PURE__ */ jsx101(CheckField, { label: "Copy disks that are in local pools", ...form.bind("withDisks") }),
+      live && /* @__PURE__ */ jsx101(CheckField, { label: "Compress when the network is slow", ...form.bind("compress") }),
+      live && /* @__PURE__ */ jsx101(
         CheckField,
         {
           label: "Switch to post-copy if the guest writes too fast",
@@ -9880,15 +9942,15 @@ function Fields3({ vm, form }) {
 function Figures({ id }) {
   const task = useResource(url`/tasks/${id}`).data;
   if (task?.state === "running") {
-    return /* @__PURE__ */ jsxs90("div", { class: "row spread", children: [
-      /* @__PURE__ */ jsx100("span", { class: "hint", children: "The migration continues if you close this dialog." }),
-      /* @__PURE__ */ jsx100(ActionButton, { small: true, action: cancel2(task) })
+    return /* @__PURE__ */ jsxs91("div", { class: "row spread", children: [
+      /* @__PURE__ */ jsx101("span", { class: "hint", children: "The migration continues if you close this dialog." }),
+      /* @__PURE__ */ jsx101(ActionButton, { small: true, action: cancel2(task) })
     ] });
   }
   if (task?.state !== "done" || !task.result) return null;
   const result = JSON.parse(task.result);
-  if (result.offline) return /* @__PURE__ */ jsx100(Facts, { items: [["Sent", bytes(result.bytes)]] });
-  return /* @__PURE__ */ jsx100(
+  if (result.offline) return /* @__PURE__ */ jsx101(Facts, { items: [["Sent", bytes(result.bytes)]] });
+  return /* @__PURE__ */ jsx101(
     Facts,
     {
       items: [
@@ -9909,7 +9971,7 @@ var migrate = (vm) => action({
   when: canMigrate(vm),
   description: `Moves the VM away from ${vm.node} ${vm.phase === "started" ? "while it keeps running" : "without starting it"}.`,
   initial: INITIAL,
-  form: (form) => /* @__PURE__ */ jsx100(Fields3, { vm, form }),
+  form: (form) => /* @__PURE__ */ jsx101(Fields3, { vm, form }),
   valid: ({ checked }) => checked,
   command: (values) => clusterctl(
     ["vm", "migrate", vm.name, values.target || void 0],
@@ -9921,11 +9983,11 @@ var migrate = (vm) => action({
   ),
   run: (values) => api.post(url`/vms/${vm.name}/migrate`, requestOf2(values)),
   follow: true,
-  result: ({ task_id }) => /* @__PURE__ */ jsx100(Figures, { id: task_id })
+  result: ({ task_id }) => /* @__PURE__ */ jsx101(Figures, { id: task_id })
 });
 
 // src/screens/vms/create/form.tsx
-import { useEffect as useEffect20, useMemo as useMemo8, useState as useState23 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect20, useMemo as useMemo9, useState as useState23 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/lifecycle.tsx
 import {
@@ -9942,7 +10004,7 @@ import {
   RotateCw as RotateCw2,
   Trash2 as Trash219
 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment77, jsx as jsx101, jsxs as jsxs91 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment77, jsx as jsx102, jsxs as jsxs92 } from "./lib-preact-3d10af82.js";
 var isRunning = (vm) => vm.phase === "started";
 var isStopped = (vm) => vm.phase === "stopped";
 var APPLIES = {
@@ -9962,9 +10024,9 @@ var remove4 = (vm, withDisks) => api.delete(withQuery(url`/vms/${vm}`, { with_di
 var POWER_CUT = "This is like pulling the plug: whatever the guest has not saved is lost.";
 var GRACEFUL = { timeout_s: 60, force: false };
 function GracefulFields({ form }) {
-  return /* @__PURE__ */ jsxs91(Fragment77, { children: [
-    /* @__PURE__ */ jsx101(NumberField, { label: "Time limit in seconds", required: true, min: 1, ...form.bind("timeout_s") }),
-    /* @__PURE__ */ jsx101(
+  return /* @__PURE__ */ jsxs92(Fragment77, { children: [
+    /* @__PURE__ */ jsx102(NumberField, { label: "Time limit in seconds", required: true, min: 1, ...form.bind("timeout_s") }),
+    /* @__PURE__ */ jsx102(
       CheckField,
       {
         label: "Force off when the time is up",
@@ -9980,7 +10042,7 @@ var gracefulFlags = ({ timeout_s, force }) => [
 ];
 var mustDeleteDisks = () => session.value?.quota?.disk_bytes !== void 0;
 function DisksField({ form }) {
-  return /* @__PURE__ */ jsx101(
+  return /* @__PURE__ */ jsx102(
     CheckField,
     {
       label: "Also delete the disks and snapshots",
@@ -10006,7 +10068,7 @@ function simple(vm, verb, label) {
 var graceful = (vm, verb, label) => ({
   ...simple(vm, verb, label),
   initial: GRACEFUL,
-  form: (form) => /* @__PURE__ */ jsx101(GracefulFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx102(GracefulFields, { form }),
   command: (values) => clusterctl("vm", verb, vm.name, gracefulFlags(values)),
   run: (values) => post(vm.name, verb, values)
 });
@@ -10020,9 +10082,9 @@ var clone = (vm) => action({
   when: mayClone(vm) && (isStopped(vm) || isRunning(vm)),
   description: "The clone gets copies of the writable disks, and new MAC addresses.",
   initial: { name: `${vm.name}-copy`, start: false },
-  form: (form) => /* @__PURE__ */ jsxs91(Fragment77, { children: [
-    /* @__PURE__ */ jsx101(TextField, { label: "Name of the clone", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
-    /* @__PURE__ */ jsx101(CheckField, { label: "Start the clone", ...form.bind("start") })
+  form: (form) => /* @__PURE__ */ jsxs92(Fragment77, { children: [
+    /* @__PURE__ */ jsx102(TextField, { label: "Name of the clone", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
+    /* @__PURE__ */ jsx102(CheckField, { label: "Start the clone", ...form.bind("start") })
   ] }),
   command: ({ name, start: start2 }) => clusterctl("vm", "clone", vm.name, name, start2 && "--start"),
   run: ({ name }) => post(vm.name, "clone", { name, create: true }),
@@ -10042,7 +10104,7 @@ var rename = (vm) => action({
   when: isStopped(vm),
   description: "The VM keeps its IDs, MAC addresses, disks and snapshots.",
   initial: { name: vm.name },
-  form: (form) => /* @__PURE__ */ jsx101(TextField, { label: "New name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
+  form: (form) => /* @__PURE__ */ jsx102(TextField, { label: "New name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
   valid: ({ name }) => name !== vm.name,
   command: ({ name }) => clusterctl("vm", "rename", vm.name, name),
   run: (values) => post(vm.name, "rename", values),
@@ -10075,7 +10137,7 @@ var download = (vm) => action({
     Object.assign(document.createElement("a"), link).click();
     return Promise.resolve();
   },
-  result: () => /* @__PURE__ */ jsxs91("p", { children: [
+  result: () => /* @__PURE__ */ jsxs92("p", { children: [
     "Your browser is downloading ",
     vm.name,
     ".ova, and shows the progress in its list of downloads."
@@ -10088,7 +10150,7 @@ var destroy = (vm) => action({
   confirm: `${vm.name} is removed from the cluster. Deleted disks cannot be brought back.`,
   confirmName: vm.name,
   initial: { withDisks: mustDeleteDisks() },
-  form: (form) => /* @__PURE__ */ jsx101(DisksField, { form }),
+  form: (form) => /* @__PURE__ */ jsx102(DisksField, { form }),
   command: ({ withDisks }) => clusterctl("vm", "delete", vm.name, withDisks && "--with-disks"),
   run: async ({ withDisks }) => {
     const task = await remove4(vm.name, withDisks);
@@ -10136,39 +10198,39 @@ var vmActions = (vm) => [
 ];
 
 // src/screens/vms/create/form.tsx
-import { jsx as jsx102, jsxs as jsxs92 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx103, jsxs as jsxs93 } from "./lib-preact-3d10af82.js";
 function Quota({ amounts }) {
   const { quota, used } = session.value ?? {};
   if (!quota) return null;
   const row = (label, key2, format) => {
     const [limit, total] = [quota[key2], (used?.[key2] ?? 0) + (amounts[key2] || 0)];
     if (limit === void 0) return null;
-    return /* @__PURE__ */ jsxs92("div", { children: [
-      /* @__PURE__ */ jsxs92("div", { class: "row spread small-text", children: [
+    return /* @__PURE__ */ jsxs93("div", { children: [
+      /* @__PURE__ */ jsxs93("div", { class: "row spread small-text", children: [
         label,
-        /* @__PURE__ */ jsx102("span", { class: "muted number", children: `${format(total)} of ${format(limit)}` })
+        /* @__PURE__ */ jsx103("span", { class: "muted number", children: `${format(total)} of ${format(limit)}` })
       ] }),
-      /* @__PURE__ */ jsx102(Meter, { label, value: total, max: limit, text: "" })
+      /* @__PURE__ */ jsx103(Meter, { label, value: total, max: limit, text: "" })
     ] });
   };
-  return /* @__PURE__ */ jsxs92(Card, { title: "Your quota", description: "With this VM.", children: [
+  return /* @__PURE__ */ jsxs93(Card, { title: "Your quota", description: "With this VM.", children: [
     row("vCPUs in use", "cpus", String),
     row("Memory in use", "memory_bytes", bytes),
     row("Disk space in use", "disk_bytes", bytes)
   ] });
 }
 function Verdict3({ missing, check: check3, noun }) {
-  if (missing) return /* @__PURE__ */ jsx102(Notice, { tone: "neutral", children: missing });
-  if (check3.error) return /* @__PURE__ */ jsx102(ErrorNotice, { error: check3.error });
-  if (check3.answer === void 0) return /* @__PURE__ */ jsx102(Notice, { tone: "neutral", children: "Checking with the cluster\u2026" });
-  return /* @__PURE__ */ jsx102(Notice, { tone: "ok", children: `The ${noun} can be created.` });
+  if (missing) return /* @__PURE__ */ jsx103(Notice, { tone: "neutral", children: missing });
+  if (check3.error) return /* @__PURE__ */ jsx103(ErrorNotice, { error: check3.error });
+  if (check3.answer === void 0) return /* @__PURE__ */ jsx103(Notice, { tone: "neutral", children: "Checking with the cluster\u2026" });
+  return /* @__PURE__ */ jsx103(Notice, { tone: "ok", children: `The ${noun} can be created.` });
 }
 function CreateForm(props) {
   const { noun = "VM" } = props;
   const [running, setRunning] = useState23();
   const [progress, onProgress] = useState23();
   const [failure, setFailure] = useState23();
-  const page2 = useMemo8(() => ({ open: true }), []);
+  const page2 = useMemo9(() => ({ open: true }), []);
   useEffect20(() => () => void (page2.open = false), []);
   useEffect20(() => {
     const ask = (event) => event.preventDefault();
@@ -10186,16 +10248,16 @@ function CreateForm(props) {
       const { name, path, startTask, warnings = [] } = await props.create({ signal: stop.signal, onProgress });
       if (startTask) startInBackground(name, Promise.resolve({ task_id: startTask }));
       else toast({ title: `Created ${name}`, tone: "ok" });
-      for (const text2 of warnings) toast({ title: `Warning for ${name}`, tone: "warn", body: /* @__PURE__ */ jsx102(Prose, { text: text2 }) });
+      for (const text2 of warnings) toast({ title: `Warning for ${name}`, tone: "warn", body: /* @__PURE__ */ jsx103(Prose, { text: text2 }) });
       if (page2.open) navigate(path ?? url`/vms/${name}`);
     } catch (error) {
       setFailure({ command: props.command, error });
       if (!page2.open)
-        toast({ title: `The ${noun} was not created`, tone: "danger", body: /* @__PURE__ */ jsx102(ErrorNotice, { error }) });
+        toast({ title: `The ${noun} was not created`, tone: "danger", body: /* @__PURE__ */ jsx103(ErrorNotice, { error }) });
     }
     setRunning(void 0);
   };
-  return /* @__PURE__ */ jsxs92(
+  return /* @__PURE__ */ jsxs93(
     "form",
     {
       class: "split",
@@ -10204,23 +10266,23 @@ function CreateForm(props) {
         void submit();
       },
       children: [
-        /* @__PURE__ */ jsx102("fieldset", { class: "stack vm-fieldset", disabled: !!running, children: props.children }),
-        /* @__PURE__ */ jsxs92("div", { class: "stack vm-review", children: [
-          /* @__PURE__ */ jsx102(Quota, { amounts: props.amounts ?? {} }),
-          /* @__PURE__ */ jsxs92(Card, { title: "Review", children: [
-            running ? /* @__PURE__ */ jsxs92("div", { class: "field", role: "status", children: [
-              /* @__PURE__ */ jsxs92("span", { class: "hint", children: [
+        /* @__PURE__ */ jsx103("fieldset", { class: "stack vm-fieldset", disabled: !!running, children: props.children }),
+        /* @__PURE__ */ jsxs93("div", { class: "stack vm-review", children: [
+          /* @__PURE__ */ jsx103(Quota, { amounts: props.amounts ?? {} }),
+          /* @__PURE__ */ jsxs93(Card, { title: "Review", children: [
+            running ? /* @__PURE__ */ jsxs93("div", { class: "field", role: "status", children: [
+              /* @__PURE__ */ jsxs93("span", { class: "hint", children: [
                 progress ? `${capitalize(progress.step)} ${progress.file}` : `Creating the ${noun}`,
                 !!progress?.done_bytes && `: ${bytes(progress.done_bytes)}`
               ] }),
-              /* @__PURE__ */ jsx102(Progress, { label: "Progress", done: progress?.done_bytes ?? 0, total: progress?.total_bytes ?? 0 })
-            ] }) : failure?.command === props.command ? /* @__PURE__ */ jsx102(ErrorNotice, { error: failure.error }) : /* @__PURE__ */ jsx102(Verdict3, { missing: props.missing, check: props.check, noun }),
-            props.check.answer && /* @__PURE__ */ jsx102(More, { label: `The ${noun}'s document`, children: /* @__PURE__ */ jsx102(CodeBlock, { text: props.check.answer, copyLabel: "Copy document" }) }),
-            /* @__PURE__ */ jsx102(Command, { text: props.command }),
+              /* @__PURE__ */ jsx103(Progress, { label: "Progress", done: progress?.done_bytes ?? 0, total: progress?.total_bytes ?? 0 })
+            ] }) : failure?.command === props.command ? /* @__PURE__ */ jsx103(ErrorNotice, { error: failure.error }) : /* @__PURE__ */ jsx103(Verdict3, { missing: props.missing, check: props.check, noun }),
+            props.check.answer && /* @__PURE__ */ jsx103(More, { label: `The ${noun}'s document`, children: /* @__PURE__ */ jsx103(CodeBlock, { text: props.check.answer, copyLabel: "Copy document" }) }),
+            /* @__PURE__ */ jsx103(Command, { text: props.command }),
             props.options,
-            /* @__PURE__ */ jsxs92("div", { class: "row", children: [
-              /* @__PURE__ */ jsx102(Button, { submit: true, variant: "primary", class: "grow", disabled: blocked, busy: !!running, children: props.submit ?? `Create ${noun}` }),
-              running && /* @__PURE__ */ jsx102(Button, { onClick: () => running.abort(), children: "Cancel" })
+            /* @__PURE__ */ jsxs93("div", { class: "row", children: [
+              /* @__PURE__ */ jsx103(Button, { submit: true, variant: "primary", class: "grow", disabled: blocked, busy: !!running, children: props.submit ?? `Create ${noun}` }),
+              running && /* @__PURE__ */ jsx103(Button, { onClick: () => running.abort(), children: "Cancel" })
             ] })
           ] })
         ] })
@@ -10230,10 +10292,10 @@ function CreateForm(props) {
 }
 function NameField2(props) {
   const error = props.value && !isName(props.value.replace(/-$/, "")) ? `Use only: ${NAME_HINT.toLowerCase()}` : "";
-  return /* @__PURE__ */ jsx102(TextField, { label: "Name", pattern: NAME_PATTERN, hint: NAME_HINT, error, ...props });
+  return /* @__PURE__ */ jsx103(TextField, { label: "Name", pattern: NAME_PATTERN, hint: NAME_HINT, error, ...props });
 }
 function FileField(props) {
-  return /* @__PURE__ */ jsx102(Field, { label: props.label, hint: props.hint, children: (control) => /* @__PURE__ */ jsx102(
+  return /* @__PURE__ */ jsx103(Field, { label: props.label, hint: props.hint, children: (control) => /* @__PURE__ */ jsx103(
     "input",
     {
       ...control,
@@ -10246,7 +10308,7 @@ function FileField(props) {
 }
 
 // src/screens/vms/create/common.tsx
-import { Fragment as Fragment78, jsx as jsx103, jsxs as jsxs93 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment78, jsx as jsx104, jsxs as jsxs94 } from "./lib-preact-3d10af82.js";
 var NO_NETWORK = "-";
 var DEFAULT_NETWORK = "default";
 var ownTags = () => can("Vms.Create") ? [] : session.value?.create_tags ?? [];
@@ -10286,7 +10348,7 @@ function usePlace(chosen, sourcePool = "") {
   return { pools, networks, offersDefault, hasVlans, values: { pool, network, vlan: hasVlans ? chosen.vlan : NaN } };
 }
 function PoolField2({ label, place, form }) {
-  return /* @__PURE__ */ jsx103(
+  return /* @__PURE__ */ jsx104(
     SelectField,
     {
       label,
@@ -10298,8 +10360,8 @@ function PoolField2({ label, place, form }) {
   );
 }
 function NetworkFields2({ place, form }) {
-  return /* @__PURE__ */ jsxs93(Fragment78, { children: [
-    /* @__PURE__ */ jsx103(
+  return /* @__PURE__ */ jsxs94(Fragment78, { children: [
+    /* @__PURE__ */ jsx104(
       SelectField,
       {
         label: "Network",
@@ -10312,7 +10374,7 @@ function NetworkFields2({ place, form }) {
         onChange: (network) => form.set({ network })
       }
     ),
-    /* @__PURE__ */ jsx103(
+    /* @__PURE__ */ jsx104(
       NumberField,
       {
         label: "VLAN",
@@ -10327,10 +10389,10 @@ function NetworkFields2({ place, form }) {
 }
 function GeneralCard({ form }) {
   const bind = binder(form);
-  return /* @__PURE__ */ jsxs93(Card, { title: "General", children: [
-    /* @__PURE__ */ jsxs93(Columns, { children: [
-      /* @__PURE__ */ jsx103(NameField2, { ...bind("name") }),
-      /* @__PURE__ */ jsx103(
+  return /* @__PURE__ */ jsxs94(Card, { title: "General", children: [
+    /* @__PURE__ */ jsxs94(Columns, { children: [
+      /* @__PURE__ */ jsx104(NameField2, { ...bind("name") }),
+      /* @__PURE__ */ jsx104(
         TextField,
         {
           label: "Tags",
@@ -10338,18 +10400,18 @@ function GeneralCard({ form }) {
           ...bind("tags")
         }
       ),
-      /* @__PURE__ */ jsx103(NodeField, { label: "Node", ...bind("node") })
+      /* @__PURE__ */ jsx104(NodeField, { label: "Node", ...bind("node") })
     ] }),
-    /* @__PURE__ */ jsx103(CheckField, { label: "High availability", hint: "Restart on another node if its node fails.", ...bind("ha") }),
-    /* @__PURE__ */ jsxs93(More, { label: "Notes and ID", children: [
-      /* @__PURE__ */ jsx103(TextField, { label: "Notes", rows: 2, ...bind("description") }),
-      /* @__PURE__ */ jsx103(NumberField, { label: "Numeric ID", min: 100, placeholder: "The lowest free one", ...bind("vmid") })
+    /* @__PURE__ */ jsx104(CheckField, { label: "High availability", hint: "Restart on another node if its node fails.", ...bind("ha") }),
+    /* @__PURE__ */ jsxs94(More, { label: "Notes and ID", children: [
+      /* @__PURE__ */ jsx104(TextField, { label: "Notes", rows: 2, ...bind("description") }),
+      /* @__PURE__ */ jsx104(NumberField, { label: "Numeric ID", min: 100, placeholder: "The lowest free one", ...bind("vmid") })
     ] })
   ] });
 }
 
 // src/screens/vms/create/container.tsx
-import { Fragment as Fragment79, jsx as jsx104, jsxs as jsxs94 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment79, jsx as jsx105, jsxs as jsxs95 } from "./lib-preact-3d10af82.js";
 var OCI = "OCI image";
 var initial = () => ({
   from: "Catalogue",
@@ -10452,7 +10514,7 @@ function FromContainer() {
     label: description || name
   }));
   const diskBytes = values.volumes.reduce((sum2, { size }) => sum2 + parseSize(size), parseSize(values.disk));
-  return /* @__PURE__ */ jsxs94(
+  return /* @__PURE__ */ jsxs95(
     CreateForm,
     {
       noun: "container",
@@ -10460,14 +10522,14 @@ function FromContainer() {
       check: check3,
       amounts: { cpus: values.cpus, memory_bytes: parseSize(values.memory), disk_bytes: diskBytes },
       command: commandOf(values),
-      options: /* @__PURE__ */ jsx104(CheckField, { label: "Start the container", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx105(CheckField, { label: "Start the container", ...form.bind("start") }),
       create,
       children: [
-        /* @__PURE__ */ jsxs94(
+        /* @__PURE__ */ jsxs95(
           Card,
           {
             title: "Source",
-            actions: /* @__PURE__ */ jsx104(
+            actions: /* @__PURE__ */ jsx105(
               Segmented,
               {
                 label: "Source",
@@ -10477,14 +10539,14 @@ function FromContainer() {
               }
             ),
             children: [
-              from === OCI ? /* @__PURE__ */ jsx104(TextField, { label: "Image reference", mono: true, hint: "Such as nginx:1.27.", ...form.bind("reference") }) : from === "Upload" ? /* @__PURE__ */ jsx104(
+              from === OCI ? /* @__PURE__ */ jsx105(TextField, { label: "Image reference", mono: true, hint: "Such as nginx:1.27.", ...form.bind("reference") }) : from === "Upload" ? /* @__PURE__ */ jsx105(
                 FileField,
                 {
                   label: "Template file",
                   hint: "A root file system from Proxmox or Incus, as a tar archive. It may be compressed.",
                   onChange: ([file]) => form.set({ file })
                 }
-              ) : from === "URL" ? /* @__PURE__ */ jsx104(TextField, { label: "Template URL", type: "url", hint: "The node downloads it.", ...form.bind("reference") }) : /* @__PURE__ */ jsx104(
+              ) : from === "URL" ? /* @__PURE__ */ jsx105(TextField, { label: "Template URL", type: "url", hint: "The node downloads it.", ...form.bind("reference") }) : /* @__PURE__ */ jsx105(
                 SelectField,
                 {
                   label: "System template",
@@ -10496,19 +10558,19 @@ function FromContainer() {
                   ...form.bind("reference")
                 }
               ),
-              from === "Catalogue" && /* @__PURE__ */ jsx104(ErrorNotice, { error: templates.error }),
-              ["URL", "Upload"].includes(from) && /* @__PURE__ */ jsx104(TextField, { label: "SHA-256", placeholder: "Optional", mono: true, ...form.bind("sha256") })
+              from === "Catalogue" && /* @__PURE__ */ jsx105(ErrorNotice, { error: templates.error }),
+              ["URL", "Upload"].includes(from) && /* @__PURE__ */ jsx105(TextField, { label: "SHA-256", placeholder: "Optional", mono: true, ...form.bind("sha256") })
             ]
           }
         ),
-        /* @__PURE__ */ jsx104(GeneralCard, { form }),
-        /* @__PURE__ */ jsxs94(Card, { title: "Resources", children: [
-          /* @__PURE__ */ jsxs94(Columns, { children: [
-            /* @__PURE__ */ jsx104(NumberField, { label: "vCPUs", required: true, min: 1, max: 254, ...form.bind("cpus") }),
-            /* @__PURE__ */ jsx104(SizeField, { label: "Memory", required: true, hint: "Reserved, as for a VM.", ...form.bind("memory") }),
-            /* @__PURE__ */ jsx104(SizeField, { label: "Root disk size", required: true, ...form.bind("disk") })
+        /* @__PURE__ */ jsx105(GeneralCard, { form }),
+        /* @__PURE__ */ jsxs95(Card, { title: "Resources", children: [
+          /* @__PURE__ */ jsxs95(Columns, { children: [
+            /* @__PURE__ */ jsx105(NumberField, { label: "vCPUs", required: true, min: 1, max: 254, ...form.bind("cpus") }),
+            /* @__PURE__ */ jsx105(SizeField, { label: "Memory", required: true, hint: "Reserved, as for a VM.", ...form.bind("memory") }),
+            /* @__PURE__ */ jsx105(SizeField, { label: "Root disk size", required: true, ...form.bind("disk") })
           ] }),
-          /* @__PURE__ */ jsx104(
+          /* @__PURE__ */ jsx105(
             RowsField,
             {
               label: "Volumes",
@@ -10516,24 +10578,24 @@ function FromContainer() {
               hint: from === OCI ? "An update keeps them. The image's other volumes get 8 GiB each." : void 0,
               blank: { path: "", size: "8GiB" },
               ...form.bind("volumes"),
-              children: (bind) => /* @__PURE__ */ jsxs94(Fragment79, { children: [
-                /* @__PURE__ */ jsx104(TextField, { label: "Path", required: true, mono: true, pattern: "/.+", ...bind("path") }),
-                /* @__PURE__ */ jsx104(SizeField, { label: "Size", required: true, ...bind("size") })
+              children: (bind) => /* @__PURE__ */ jsxs95(Fragment79, { children: [
+                /* @__PURE__ */ jsx105(TextField, { label: "Path", required: true, mono: true, pattern: "/.+", ...bind("path") }),
+                /* @__PURE__ */ jsx105(SizeField, { label: "Size", required: true, ...bind("size") })
               ] })
             }
           ),
-          /* @__PURE__ */ jsx104(PoolField2, { label: "Pool for the disks", place, form }),
-          /* @__PURE__ */ jsx104(Columns, { children: /* @__PURE__ */ jsx104(NetworkFields2, { place, form }) })
+          /* @__PURE__ */ jsx105(PoolField2, { label: "Pool for the disks", place, form }),
+          /* @__PURE__ */ jsx105(Columns, { children: /* @__PURE__ */ jsx105(NetworkFields2, { place, form }) })
         ] }),
-        /* @__PURE__ */ jsx104(Card, { title: "Process", children: /* @__PURE__ */ jsx104(ProcessFields, { application: from === OCI, ...form.bind("process") }) }),
-        /* @__PURE__ */ jsx104(Card, { title: "Login and addresses", description: "The Shell tab needs neither a password nor a key.", children: /* @__PURE__ */ jsx104(GuestFields, { container: true, ...form.bind("guest") }) })
+        /* @__PURE__ */ jsx105(Card, { title: "Process", children: /* @__PURE__ */ jsx105(ProcessFields, { application: from === OCI, ...form.bind("process") }) }),
+        /* @__PURE__ */ jsx105(Card, { title: "Login and addresses", description: "The Shell tab needs neither a password nor a key.", children: /* @__PURE__ */ jsx105(GuestFields, { container: true, ...form.bind("guest") }) })
       ]
     }
   );
 }
 
 // src/screens/vms/create/document.tsx
-import { jsx as jsx105, jsxs as jsxs95 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx106, jsxs as jsxs96 } from "./lib-preact-3d10af82.js";
 var EXAMPLE = `name = "example"
 cpus = 2
 memory = "2GiB"
@@ -10553,20 +10615,20 @@ function FromDocument() {
     !missing && JSON.stringify([document2, node]),
     (signal12) => api.post("/vms", { document: document2, node, dry_run: true }, { signal: signal12 })
   );
-  return /* @__PURE__ */ jsx105(
+  return /* @__PURE__ */ jsx106(
     CreateForm,
     {
       missing,
       check: { answer: answer && "", error },
       amounts: answer?.vm,
       command: withInput(clusterctl("vm", "create", "-", option("--node", node), start2 && "--start"), document2),
-      options: /* @__PURE__ */ jsx105(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx106(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create: async ({ signal: signal12 }) => {
         const created = await api.post("/vms", form.values, { signal: signal12 });
         return { name: created.vm?.name ?? "", startTask: created.task_id, warnings: created.warnings };
       },
-      children: /* @__PURE__ */ jsxs95(Card, { title: "Document", description: "\u201Cclusterctl config explain vm\u201D lists all keys.", children: [
-        /* @__PURE__ */ jsx105(
+      children: /* @__PURE__ */ jsxs96(Card, { title: "Document", description: "\u201Cclusterctl config explain vm\u201D lists all keys.", children: [
+        /* @__PURE__ */ jsx106(
           TomlEditor,
           {
             label: "VM document",
@@ -10574,15 +10636,15 @@ function FromDocument() {
             ...form.bind("document")
           }
         ),
-        /* @__PURE__ */ jsxs95(Columns, { children: [
-          /* @__PURE__ */ jsx105(
+        /* @__PURE__ */ jsxs96(Columns, { children: [
+          /* @__PURE__ */ jsx106(
             FileField,
             {
               label: "Open a file",
               onChange: ([file]) => void file?.text().then(form.bind("document").onChange)
             }
           ),
-          /* @__PURE__ */ jsx105(NodeField, { label: "Node", ...form.bind("node") })
+          /* @__PURE__ */ jsx106(NodeField, { label: "Node", ...form.bind("node") })
         ] })
       ] })
     }
@@ -10593,7 +10655,7 @@ function FromDocument() {
 import { useState as useState24 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/create/import.tsx
-import { Fragment as Fragment80, jsx as jsx106, jsxs as jsxs96 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment80, jsx as jsx107, jsxs as jsxs97 } from "./lib-preact-3d10af82.js";
 var DEFINITION = /\.(ova|ovf|vmx|conf|xml|(vma|xva)(\.\w+)?)$|^vzdump-lxc-.*\.(tgz|tar(\.\w+)?)$/i;
 var STORAGE_CFG = "storage.cfg";
 var DROP = "/drop";
@@ -10609,20 +10671,20 @@ var INITIAL2 = {
   remedies: {}
 };
 var COLUMNS20 = [
-  { title: "Setting", cell: (row) => /* @__PURE__ */ jsx106("code", { children: row.key }) },
-  { title: "Outcome", cell: (row) => /* @__PURE__ */ jsx106(Badge, { tone: row.tone, children: row.outcome }) },
+  { title: "Setting", cell: (row) => /* @__PURE__ */ jsx107("code", { children: row.key }) },
+  { title: "Outcome", cell: (row) => /* @__PURE__ */ jsx107(Badge, { tone: row.tone, children: row.outcome }) },
   {
     title: "Details",
     wrap: true,
-    cell: (row) => /* @__PURE__ */ jsxs96(Fragment80, { children: [
-      /* @__PURE__ */ jsx106("div", { children: row.detail }),
-      /* @__PURE__ */ jsx106("div", { class: "muted", children: row.value })
+    cell: (row) => /* @__PURE__ */ jsxs97(Fragment80, { children: [
+      /* @__PURE__ */ jsx107("div", { children: row.detail }),
+      /* @__PURE__ */ jsx107("div", { class: "muted", children: row.value })
     ] })
   }
 ];
 function Report({ result }) {
   const rows = (settings, outcome2, tone) => settings.map((setting) => ({ ...setting, outcome: outcome2, tone }));
-  return /* @__PURE__ */ jsx106(Card, { title: "What happens to each setting", flush: true, children: /* @__PURE__ */ jsx106(
+  return /* @__PURE__ */ jsx107(Card, { title: "What happens to each setting", flush: true, children: /* @__PURE__ */ jsx107(
     Table,
     {
       label: "Settings",
@@ -10645,7 +10707,7 @@ function Remedies(props) {
     { value: DROP, label: "Import without it" },
     ...files.filter(({ name }) => !DEFINITION.test(name)).map(({ name }) => ({ value: name, label: `Read from ${name}` }))
   ];
-  return /* @__PURE__ */ jsx106(Card, { title: "Settings that need a decision", children: keys.map((key2) => /* @__PURE__ */ jsx106(
+  return /* @__PURE__ */ jsx107(Card, { title: "Settings that need a decision", children: keys.map((key2) => /* @__PURE__ */ jsx107(
     SelectField,
     {
       label: key2,
@@ -10689,7 +10751,7 @@ function FromImport() {
   const missing = !main ? "Choose the VM's files." : !!name && !isName(name) && "Correct the name.";
   const key2 = JSON.stringify([header, files.map((file) => [file.name, file.lastModified])]);
   const { answer, error } = useDryRun(!missing && key2, (signal12) => request2(true, { signal: signal12 }));
-  return /* @__PURE__ */ jsxs96(
+  return /* @__PURE__ */ jsxs97(
     CreateForm,
     {
       submit: "Import VM",
@@ -10709,7 +10771,7 @@ function FromImport() {
         return { name: result?.vm?.name ?? name };
       },
       children: [
-        /* @__PURE__ */ jsx106(Card, { title: "Source", children: /* @__PURE__ */ jsx106(
+        /* @__PURE__ */ jsx107(Card, { title: "Source", children: /* @__PURE__ */ jsx107(
           FileField,
           {
             label: "Files",
@@ -10718,16 +10780,16 @@ function FromImport() {
             onChange: (files2) => form.set({ files: files2, remedies: {} })
           }
         ) }),
-        /* @__PURE__ */ jsxs96(Card, { title: "General", children: [
-          /* @__PURE__ */ jsxs96(Columns, { children: [
-            /* @__PURE__ */ jsx106(NameField2, { placeholder: "As in the source", ...form.bind("name") }),
-            /* @__PURE__ */ jsx106(NodeField, { label: "Node", ...form.bind("node") })
+        /* @__PURE__ */ jsxs97(Card, { title: "General", children: [
+          /* @__PURE__ */ jsxs97(Columns, { children: [
+            /* @__PURE__ */ jsx107(NameField2, { placeholder: "As in the source", ...form.bind("name") }),
+            /* @__PURE__ */ jsx107(NodeField, { label: "Node", ...form.bind("node") })
           ] }),
-          /* @__PURE__ */ jsxs96(Columns, { children: [
-            /* @__PURE__ */ jsx106(SelectField, { label: "Pool for the disks", options: pools.map(poolOption), ...form.bind("pool"), value: pool }),
-            /* @__PURE__ */ jsx106(SelectField, { label: "Disk format", options: ["raw", "qcow2"], ...form.bind("format") })
+          /* @__PURE__ */ jsxs97(Columns, { children: [
+            /* @__PURE__ */ jsx107(SelectField, { label: "Pool for the disks", options: pools.map(poolOption), ...form.bind("pool"), value: pool }),
+            /* @__PURE__ */ jsx107(SelectField, { label: "Disk format", options: ["raw", "qcow2"], ...form.bind("format") })
           ] }),
-          /* @__PURE__ */ jsx106(
+          /* @__PURE__ */ jsx107(
             TextField,
             {
               label: "Networks",
@@ -10736,7 +10798,7 @@ function FromImport() {
               ...form.bind("networks")
             }
           ),
-          /* @__PURE__ */ jsx106(
+          /* @__PURE__ */ jsx107(
             CheckField,
             {
               label: "New MAC addresses and a new ID",
@@ -10745,15 +10807,15 @@ function FromImport() {
             }
           )
         ] }),
-        /* @__PURE__ */ jsx106(Remedies, { files, blocking: answer?.blocking ?? [], ...form.bind("remedies") }),
-        answer && /* @__PURE__ */ jsx106(Report, { result: answer })
+        /* @__PURE__ */ jsx107(Remedies, { files, blocking: answer?.blocking ?? [], ...form.bind("remedies") }),
+        answer && /* @__PURE__ */ jsx107(Report, { result: answer })
       ]
     }
   );
 }
 
 // src/screens/vms/create/host.tsx
-import { jsx as jsx107, jsxs as jsxs97 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx108, jsxs as jsxs98 } from "./lib-preact-3d10af82.js";
 var KINDS7 = [
   { value: "ssh", label: "Proxmox VE" },
   { value: "esxi", label: "VMware ESXi" }
@@ -10766,7 +10828,7 @@ var COLUMNS21 = [
   { title: "VM", cell: ({ id, name }) => `${name} (${id})` },
   {
     title: "Outcome",
-    cell: (guest) => obstacle(guest) ? /* @__PURE__ */ jsx107(Badge, { tone: "danger", children: "Blocked" }) : /* @__PURE__ */ jsx107(Badge, { tone: "ok", children: "Ready" })
+    cell: (guest) => obstacle(guest) ? /* @__PURE__ */ jsx108(Badge, { tone: "danger", children: "Blocked" }) : /* @__PURE__ */ jsx108(Badge, { tone: "ok", children: "Ready" })
   },
   { title: "Details", wrap: true, cell: obstacle }
 ];
@@ -10822,7 +10884,7 @@ function FromHost() {
     }
     return { name: someOf(made), path: made.length > 1 ? "/vms" : void 0 };
   };
-  return /* @__PURE__ */ jsxs97(
+  return /* @__PURE__ */ jsxs98(
     CreateForm,
     {
       submit: all ? "Import the ready VMs" : "Import VM",
@@ -10837,16 +10899,16 @@ function FromHost() {
       ),
       create,
       children: [
-        /* @__PURE__ */ jsxs97(Card, { title: "Host", description: "A node connects to it. Nothing is deleted there, and the login is not stored.", children: [
-          /* @__PURE__ */ jsxs97(Columns, { children: [
-            /* @__PURE__ */ jsx107(SelectField, { label: "Hypervisor", options: KINDS7, ...credential("kind") }),
-            /* @__PURE__ */ jsx107(TextField, { label: "Address", placeholder: "HOST or HOST:PORT", ...credential("address") })
+        /* @__PURE__ */ jsxs98(Card, { title: "Host", description: "A node connects to it. Nothing is deleted there, and the login is not stored.", children: [
+          /* @__PURE__ */ jsxs98(Columns, { children: [
+            /* @__PURE__ */ jsx108(SelectField, { label: "Hypervisor", options: KINDS7, ...credential("kind") }),
+            /* @__PURE__ */ jsx108(TextField, { label: "Address", placeholder: "HOST or HOST:PORT", ...credential("address") })
           ] }),
-          /* @__PURE__ */ jsxs97(Columns, { children: [
-            /* @__PURE__ */ jsx107(TextField, { label: "User", ...credential("user") }),
-            /* @__PURE__ */ jsx107(TextField, { label: "Password", type: "password", autocomplete: "new-password", ...credential("password") })
+          /* @__PURE__ */ jsxs98(Columns, { children: [
+            /* @__PURE__ */ jsx108(TextField, { label: "User", ...credential("user") }),
+            /* @__PURE__ */ jsx108(TextField, { label: "Password", type: "password", autocomplete: "new-password", ...credential("password") })
           ] }),
-          kind === "ssh" && /* @__PURE__ */ jsx107(
+          kind === "ssh" && /* @__PURE__ */ jsx108(
             TextField,
             {
               label: "Private SSH key",
@@ -10856,7 +10918,7 @@ function FromHost() {
               ...credential("key")
             }
           ),
-          /* @__PURE__ */ jsx107(
+          /* @__PURE__ */ jsx108(
             TextField,
             {
               label: "Fingerprint",
@@ -10865,15 +10927,15 @@ function FromHost() {
               ...credential("fingerprint")
             }
           ),
-          offered && /* @__PURE__ */ jsx107(Notice, { tone: "warn", title: "This host is not known", children: "Use the fingerprint under Review only if the console of the host shows the same. Then connect again." }),
-          /* @__PURE__ */ jsxs97("div", { class: "row", children: [
-            /* @__PURE__ */ jsx107(Button, { disabled: !address || !pool, onClick: () => setAttempt(Date.now()), children: "Connect" }),
-            offered && /* @__PURE__ */ jsx107(Button, { onClick: () => credential("fingerprint").onChange(offered), children: "Use the fingerprint" })
+          offered && /* @__PURE__ */ jsx108(Notice, { tone: "warn", title: "This host is not known", children: "Use the fingerprint under Review only if the console of the host shows the same. Then connect again." }),
+          /* @__PURE__ */ jsxs98("div", { class: "row", children: [
+            /* @__PURE__ */ jsx108(Button, { disabled: !address || !pool, onClick: () => setAttempt(Date.now()), children: "Connect" }),
+            offered && /* @__PURE__ */ jsx108(Button, { onClick: () => credential("fingerprint").onChange(offered), children: "Use the fingerprint" })
           ] })
         ] }),
-        known && /* @__PURE__ */ jsxs97(Card, { title: "General", children: [
-          /* @__PURE__ */ jsxs97(Columns, { children: [
-            /* @__PURE__ */ jsx107(
+        known && /* @__PURE__ */ jsxs98(Card, { title: "General", children: [
+          /* @__PURE__ */ jsxs98(Columns, { children: [
+            /* @__PURE__ */ jsx108(
               SelectField,
               {
                 label: "VM to import",
@@ -10885,10 +10947,10 @@ function FromHost() {
                 onChange: (vm2) => form.set({ ...ONE_VM, vm: vm2 })
               }
             ),
-            !all && /* @__PURE__ */ jsx107(NameField2, { placeholder: "As in the source", ...form.bind("name") })
+            !all && /* @__PURE__ */ jsx108(NameField2, { placeholder: "As in the source", ...form.bind("name") })
           ] }),
-          /* @__PURE__ */ jsxs97(Columns, { children: [
-            /* @__PURE__ */ jsx107(
+          /* @__PURE__ */ jsxs98(Columns, { children: [
+            /* @__PURE__ */ jsx108(
               SelectField,
               {
                 label: "Pool for the disks",
@@ -10897,9 +10959,9 @@ function FromHost() {
                 value: pool
               }
             ),
-            /* @__PURE__ */ jsx107(NodeField, { label: "Node", ...form.bind("node") })
+            /* @__PURE__ */ jsx108(NodeField, { label: "Node", ...form.bind("node") })
           ] }),
-          /* @__PURE__ */ jsx107(
+          /* @__PURE__ */ jsx108(
             TextField,
             {
               label: "Networks",
@@ -10908,7 +10970,7 @@ function FromHost() {
               ...form.bind("networks")
             }
           ),
-          /* @__PURE__ */ jsx107(
+          /* @__PURE__ */ jsx108(
             CheckField,
             {
               label: "Shut a running source down",
@@ -10916,7 +10978,7 @@ function FromHost() {
               ...form.bind("shutdown")
             }
           ),
-          /* @__PURE__ */ jsx107(
+          /* @__PURE__ */ jsx108(
             CheckField,
             {
               label: "New MAC addresses and a new ID",
@@ -10925,8 +10987,8 @@ function FromHost() {
             }
           )
         ] }),
-        all && answer && /* @__PURE__ */ jsx107(Card, { title: "The host's VMs", description: "Choose one above to see its whole report.", flush: true, children: /* @__PURE__ */ jsx107(Table, { label: "The host's VMs", rows: answer, columns: COLUMNS21, rowKey: (guest) => guest.id }) }),
-        /* @__PURE__ */ jsx107(
+        all && answer && /* @__PURE__ */ jsx108(Card, { title: "The host's VMs", description: "Choose one above to see its whole report.", flush: true, children: /* @__PURE__ */ jsx108(Table, { label: "The host's VMs", rows: answer, columns: COLUMNS21, rowKey: (guest) => guest.id }) }),
+        /* @__PURE__ */ jsx108(
           Remedies,
           {
             files: [],
@@ -10934,14 +10996,14 @@ function FromHost() {
             ...form.bind("remedies")
           }
         ),
-        report && /* @__PURE__ */ jsx107(Report, { result: report })
+        report && /* @__PURE__ */ jsx108(Report, { result: report })
       ]
     }
   );
 }
 
 // src/screens/vms/hardware/machine.tsx
-import { Fragment as Fragment81, jsx as jsx108, jsxs as jsxs98 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment81, jsx as jsx109, jsxs as jsxs99 } from "./lib-preact-3d10af82.js";
 var DEFAULT = { value: "", label: "Default" };
 var SYSTEMS = [
   { value: "linux", label: "Linux" },
@@ -11003,10 +11065,10 @@ function editMachine(subject) {
       hyperv: word(spec.hyperv),
       nested: word(spec.nested)
     },
-    form: (form) => /* @__PURE__ */ jsxs98(Fragment81, { children: [
-      /* @__PURE__ */ jsxs98(Columns, { children: [
-        /* @__PURE__ */ jsx108(SelectField, { label: "Machine type", options: MACHINES, ...form.bind("machine") }),
-        /* @__PURE__ */ jsx108(
+    form: (form) => /* @__PURE__ */ jsxs99(Fragment81, { children: [
+      /* @__PURE__ */ jsxs99(Columns, { children: [
+        /* @__PURE__ */ jsx109(SelectField, { label: "Machine type", options: MACHINES, ...form.bind("machine") }),
+        /* @__PURE__ */ jsx109(
           SelectField,
           {
             label: "Guest system",
@@ -11014,10 +11076,10 @@ function editMachine(subject) {
             ...form.bind("os")
           }
         ),
-        /* @__PURE__ */ jsx108(SelectField, { label: "TPM", options: SWITCH, ...form.bind("tpm") }),
-        /* @__PURE__ */ jsx108(SelectField, { label: "Secure Boot", options: SWITCH, ...form.bind("secureBoot") })
+        /* @__PURE__ */ jsx109(SelectField, { label: "TPM", options: SWITCH, ...form.bind("tpm") }),
+        /* @__PURE__ */ jsx109(SelectField, { label: "Secure Boot", options: SWITCH, ...form.bind("secureBoot") })
       ] }),
-      /* @__PURE__ */ jsx108(
+      /* @__PURE__ */ jsx109(
         TextField,
         {
           label: "Boot order",
@@ -11026,13 +11088,13 @@ function editMachine(subject) {
           ...form.bind("order")
         }
       ),
-      /* @__PURE__ */ jsx108(More, { children: /* @__PURE__ */ jsxs98(Columns, { children: [
-        /* @__PURE__ */ jsx108(SelectField, { label: "Display", options: [DEFAULT, "vga", "none"], ...form.bind("display") }),
-        /* @__PURE__ */ jsx108(SelectField, { label: "USB tablet", options: SWITCH, ...form.bind("tablet") }),
-        /* @__PURE__ */ jsx108(SelectField, { label: "CD-ROM bus", options: [DEFAULT, "sata", "scsi"], ...form.bind("cdromBus") }),
-        /* @__PURE__ */ jsx108(SelectField, { label: "Real-time clock", options: [DEFAULT, "utc", "local"], ...form.bind("rtc") }),
-        /* @__PURE__ */ jsx108(SelectField, { label: "Hyper-V enlightenments", options: SWITCH, ...form.bind("hyperv") }),
-        /* @__PURE__ */ jsx108(SelectField, { label: "Nested virtualization", options: SWITCH, ...form.bind("nested") })
+      /* @__PURE__ */ jsx109(More, { children: /* @__PURE__ */ jsxs99(Columns, { children: [
+        /* @__PURE__ */ jsx109(SelectField, { label: "Display", options: [DEFAULT, "vga", "none"], ...form.bind("display") }),
+        /* @__PURE__ */ jsx109(SelectField, { label: "USB tablet", options: SWITCH, ...form.bind("tablet") }),
+        /* @__PURE__ */ jsx109(SelectField, { label: "CD-ROM bus", options: [DEFAULT, "sata", "scsi"], ...form.bind("cdromBus") }),
+        /* @__PURE__ */ jsx109(SelectField, { label: "Real-time clock", options: [DEFAULT, "utc", "local"], ...form.bind("rtc") }),
+        /* @__PURE__ */ jsx109(SelectField, { label: "Hyper-V enlightenments", options: SWITCH, ...form.bind("hyperv") }),
+        /* @__PURE__ */ jsx109(SelectField, { label: "Nested virtualization", options: SWITCH, ...form.bind("nested") })
       ] }) })
     ] }),
     edits: (values) => ({
@@ -11072,7 +11134,7 @@ var KEYBOARDS = [
 ];
 
 // src/screens/vms/hardware/settings.tsx
-import { Fragment as Fragment82, jsx as jsx109, jsxs as jsxs99 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment82, jsx as jsx110, jsxs as jsxs100 } from "./lib-preact-3d10af82.js";
 var sizeText2 = (size) => /^\d+$/.test(String(size)) ? `${parseSize(size) / 1024}KiB` : String(size ?? "");
 function editCompute(subject) {
   const { vm, spec } = subject;
@@ -11087,14 +11149,14 @@ function editCompute(subject) {
       cpu: spec.cpu ?? "baseline",
       cpuFlags: spec.cpu_flags?.join(", ") ?? ""
     },
-    form: (form) => /* @__PURE__ */ jsxs99(Fragment82, { children: [
-      /* @__PURE__ */ jsxs99(Columns, { children: [
-        /* @__PURE__ */ jsx109(NumberField, { label: "vCPUs", required: true, min: 1, max: 254, ...form.bind("cpus") }),
-        /* @__PURE__ */ jsx109(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
-        /* @__PURE__ */ jsx109(NumberField, { label: "Hot-plug limit for vCPUs", min: 1, max: 64, placeholder: "8", ...form.bind("cpusMax") }),
-        /* @__PURE__ */ jsx109(SizeField, { label: "Hot-plug limit for memory", placeholder: "No hot-plug", ...form.bind("memoryMax") })
+    form: (form) => /* @__PURE__ */ jsxs100(Fragment82, { children: [
+      /* @__PURE__ */ jsxs100(Columns, { children: [
+        /* @__PURE__ */ jsx110(NumberField, { label: "vCPUs", required: true, min: 1, max: 254, ...form.bind("cpus") }),
+        /* @__PURE__ */ jsx110(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
+        /* @__PURE__ */ jsx110(NumberField, { label: "Hot-plug limit for vCPUs", min: 1, max: 64, placeholder: "8", ...form.bind("cpusMax") }),
+        /* @__PURE__ */ jsx110(SizeField, { label: "Hot-plug limit for memory", placeholder: "No hot-plug", ...form.bind("memoryMax") })
       ] }),
-      /* @__PURE__ */ jsx109(
+      /* @__PURE__ */ jsx110(
         SelectField,
         {
           label: "CPU model",
@@ -11108,7 +11170,7 @@ function editCompute(subject) {
           ...form.bind("cpu")
         }
       ),
-      /* @__PURE__ */ jsx109(TextField, { label: "CPU flags", hint: "+aes requires a feature, -avx512f hides one.", ...form.bind("cpuFlags") })
+      /* @__PURE__ */ jsx110(TextField, { label: "CPU flags", hint: "+aes requires a feature, -avx512f hides one.", ...form.bind("cpuFlags") })
     ] }),
     valid: ({ cpus, memory }) => cpus > 0 && parseSize(memory) > 0,
     edits: (values) => ({
@@ -11137,8 +11199,8 @@ function editHa(subject, label = "Edit") {
       ready: ha.ready ?? "",
       heartbeat: ha.heartbeat ?? ""
     },
-    form: (form) => /* @__PURE__ */ jsxs99(Fragment82, { children: [
-      /* @__PURE__ */ jsx109(
+    form: (form) => /* @__PURE__ */ jsxs100(Fragment82, { children: [
+      /* @__PURE__ */ jsx110(
         CheckField,
         {
           label: "Restart on another node if its node fails",
@@ -11146,9 +11208,9 @@ function editHa(subject, label = "Edit") {
           ...form.bind("enabled")
         }
       ),
-      /* @__PURE__ */ jsx109(CheckField, { label: "Return to the node that a rule prefers", ...form.bind("failback") }),
-      /* @__PURE__ */ jsxs99(Columns, { children: [
-        /* @__PURE__ */ jsx109(
+      /* @__PURE__ */ jsx110(CheckField, { label: "Return to the node that a rule prefers", ...form.bind("failback") }),
+      /* @__PURE__ */ jsxs100(Columns, { children: [
+        /* @__PURE__ */ jsx110(
           NumberField,
           {
             label: "Priority",
@@ -11160,13 +11222,13 @@ function editHa(subject, label = "Edit") {
             ...form.bind("priority")
           }
         ),
-        /* @__PURE__ */ jsx109(TextField, { label: "Start after", hint: "Names of VMs.", ...form.bind("after") })
+        /* @__PURE__ */ jsx110(TextField, { label: "Start after", hint: "Names of VMs.", ...form.bind("after") })
       ] }),
-      /* @__PURE__ */ jsx109(More, { children: /* @__PURE__ */ jsxs99(Columns, { children: [
-        /* @__PURE__ */ jsx109(NumberField, { label: "Retries on its node", placeholder: "1", min: 0, max: 10, ...form.bind("restarts") }),
-        /* @__PURE__ */ jsx109(NumberField, { label: "Other nodes to try", placeholder: "1", min: 0, max: 10, ...form.bind("relocations") }),
-        /* @__PURE__ */ jsx109(TextField, { label: "Readiness probe", hint: probe, ...form.bind("ready") }),
-        /* @__PURE__ */ jsx109(TextField, { label: "Liveness probe", hint: probe, ...form.bind("heartbeat") })
+      /* @__PURE__ */ jsx110(More, { children: /* @__PURE__ */ jsxs100(Columns, { children: [
+        /* @__PURE__ */ jsx110(NumberField, { label: "Retries on its node", placeholder: "1", min: 0, max: 10, ...form.bind("restarts") }),
+        /* @__PURE__ */ jsx110(NumberField, { label: "Other nodes to try", placeholder: "1", min: 0, max: 10, ...form.bind("relocations") }),
+        /* @__PURE__ */ jsx110(TextField, { label: "Readiness probe", hint: probe, ...form.bind("ready") }),
+        /* @__PURE__ */ jsx110(TextField, { label: "Liveness probe", hint: probe, ...form.bind("heartbeat") })
       ] }) })
     ] }),
     edits: (values) => ({
@@ -11209,20 +11271,20 @@ function editOptions(subject) {
       order: startup.order ?? NaN,
       delay: startup.delay ?? ""
     },
-    form: (form) => /* @__PURE__ */ jsxs99(Fragment82, { children: [
-      /* @__PURE__ */ jsx109(TextField, { label: "Notes", rows: 3, ...form.bind("description") }),
-      /* @__PURE__ */ jsx109(TextField, { label: "Tags", hint: "Separated by commas.", ...form.bind("tags") }),
-      boot.kernel && /* @__PURE__ */ jsx109(TextField, { label: "Kernel command line", mono: true, ...form.bind("cmdline") }),
-      /* @__PURE__ */ jsxs99(Columns, { children: [
-        !boot.kernel && !boot.firmware && !spec.container && /* @__PURE__ */ jsx109(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") }),
-        /* @__PURE__ */ jsx109(SelectField, { label: "When its node boots", options: ON_BOOT, ...form.bind("onBoot") })
+    form: (form) => /* @__PURE__ */ jsxs100(Fragment82, { children: [
+      /* @__PURE__ */ jsx110(TextField, { label: "Notes", rows: 3, ...form.bind("description") }),
+      /* @__PURE__ */ jsx110(TextField, { label: "Tags", hint: "Separated by commas.", ...form.bind("tags") }),
+      boot.kernel && /* @__PURE__ */ jsx110(TextField, { label: "Kernel command line", mono: true, ...form.bind("cmdline") }),
+      /* @__PURE__ */ jsxs100(Columns, { children: [
+        !boot.kernel && !boot.firmware && !spec.container && /* @__PURE__ */ jsx110(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") }),
+        /* @__PURE__ */ jsx110(SelectField, { label: "When its node boots", options: ON_BOOT, ...form.bind("onBoot") })
       ] }),
-      can("operator") && /* @__PURE__ */ jsxs99(Columns, { children: [
-        /* @__PURE__ */ jsx109(NumberField, { label: "Start order", hint: "Lower numbers start first.", min: 0, ...form.bind("order") }),
-        /* @__PURE__ */ jsx109(TextField, { label: "Delay after its start", hint: "Such as 30s.", ...form.bind("delay") })
+      can("operator") && /* @__PURE__ */ jsxs100(Columns, { children: [
+        /* @__PURE__ */ jsx110(NumberField, { label: "Start order", hint: "Lower numbers start first.", min: 0, ...form.bind("order") }),
+        /* @__PURE__ */ jsx110(TextField, { label: "Delay after its start", hint: "Such as 30s.", ...form.bind("delay") })
       ] }),
-      vm.display && /* @__PURE__ */ jsx109(SelectField, { label: "Keyboard layout", options: LAYOUTS, ...form.bind("keyboard") }),
-      /* @__PURE__ */ jsx109(CheckField, { label: "Protect against deletion", ...form.bind("protected") })
+      vm.display && /* @__PURE__ */ jsx110(SelectField, { label: "Keyboard layout", options: LAYOUTS, ...form.bind("keyboard") }),
+      /* @__PURE__ */ jsx110(CheckField, { label: "Protect against deletion", ...form.bind("protected") })
     ] }),
     edits: (values) => ({
       description: values.description,
@@ -11239,7 +11301,7 @@ function editOptions(subject) {
 }
 
 // src/screens/vms/create/image.tsx
-import { jsx as jsx110, jsxs as jsxs100 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx111, jsxs as jsxs101 } from "./lib-preact-3d10af82.js";
 var initial2 = (iso) => ({
   from: iso ? "Pool" : "Catalogue",
   reference: "",
@@ -11328,7 +11390,7 @@ function FromImage({ iso }) {
   const choices = from === "Pool" ? imageOptions(images, iso ? "iso" : "disk") : (catalogue.data?.images ?? []).map(({ name, description }) => ({ value: name, label: description || name }));
   const what = iso ? "ISO" : "Image";
   const imageBytes = images?.find((image) => imageId(image) === values.reference)?.size_bytes;
-  return /* @__PURE__ */ jsxs100(
+  return /* @__PURE__ */ jsxs101(
     CreateForm,
     {
       missing,
@@ -11339,14 +11401,14 @@ function FromImage({ iso }) {
         disk_bytes: parseSize(values.disk) || imageBytes
       },
       command: commandOf2(values, iso),
-      options: /* @__PURE__ */ jsx110(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx111(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create,
       children: [
-        /* @__PURE__ */ jsxs100(
+        /* @__PURE__ */ jsxs101(
           Card,
           {
             title: "Source",
-            actions: sources.length > 1 && /* @__PURE__ */ jsx110(
+            actions: sources.length > 1 && /* @__PURE__ */ jsx111(
               Segmented,
               {
                 label: "Source",
@@ -11356,14 +11418,14 @@ function FromImage({ iso }) {
               }
             ),
             children: [
-              from === "Upload" ? /* @__PURE__ */ jsx110(
+              from === "Upload" ? /* @__PURE__ */ jsx111(
                 FileField,
                 {
                   label: `${what} file`,
                   hint: iso ? void 0 : "Such as raw, qcow2 or VMDK. It may be compressed.",
                   onChange: ([file]) => form.set({ file })
                 }
-              ) : from === "URL" ? /* @__PURE__ */ jsx110(TextField, { label: `${what} URL`, type: "url", hint: "The node downloads it.", ...form.bind("reference") }) : /* @__PURE__ */ jsx110(
+              ) : from === "URL" ? /* @__PURE__ */ jsx111(TextField, { label: `${what} URL`, type: "url", hint: "The node downloads it.", ...form.bind("reference") }) : /* @__PURE__ */ jsx111(
                 SelectField,
                 {
                   label: what,
@@ -11375,14 +11437,14 @@ function FromImage({ iso }) {
                   ...form.bind("reference")
                 }
               ),
-              from === "Catalogue" && /* @__PURE__ */ jsx110(ErrorNotice, { error: catalogue.error }),
-              ["URL", "Upload"].includes(from) && /* @__PURE__ */ jsx110(TextField, { label: "SHA-256", placeholder: "Optional", mono: true, ...form.bind("sha256") })
+              from === "Catalogue" && /* @__PURE__ */ jsx111(ErrorNotice, { error: catalogue.error }),
+              ["URL", "Upload"].includes(from) && /* @__PURE__ */ jsx111(TextField, { label: "SHA-256", placeholder: "Optional", mono: true, ...form.bind("sha256") })
             ]
           }
         ),
-        /* @__PURE__ */ jsx110(GeneralCard, { form }),
-        /* @__PURE__ */ jsxs100(Card, { title: "Hardware", children: [
-          /* @__PURE__ */ jsx110(
+        /* @__PURE__ */ jsx111(GeneralCard, { form }),
+        /* @__PURE__ */ jsxs101(Card, { title: "Hardware", children: [
+          /* @__PURE__ */ jsx111(
             SelectField,
             {
               label: "Guest system",
@@ -11392,23 +11454,23 @@ function FromImage({ iso }) {
               onChange: (os) => form.set(os === "windows" ? { os, firmware: "uefi" } : { os })
             }
           ),
-          /* @__PURE__ */ jsxs100(Columns, { children: [
-            /* @__PURE__ */ jsx110(NumberField, { label: "vCPUs", required: true, min: 1, max: 254, ...form.bind("cpus") }),
-            /* @__PURE__ */ jsx110(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
-            /* @__PURE__ */ jsx110(SizeField, { label: "Disk size", required: iso, placeholder: iso ? "" : "As the image", ...form.bind("disk") })
+          /* @__PURE__ */ jsxs101(Columns, { children: [
+            /* @__PURE__ */ jsx111(NumberField, { label: "vCPUs", required: true, min: 1, max: 254, ...form.bind("cpus") }),
+            /* @__PURE__ */ jsx111(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
+            /* @__PURE__ */ jsx111(SizeField, { label: "Disk size", required: iso, placeholder: iso ? "" : "As the image", ...form.bind("disk") })
           ] }),
-          /* @__PURE__ */ jsx110(PoolField2, { label: "Pool for the disk", place, form }),
-          /* @__PURE__ */ jsxs100(Columns, { children: [
-            /* @__PURE__ */ jsx110(NetworkFields2, { place, form }),
-            /* @__PURE__ */ jsx110(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") })
+          /* @__PURE__ */ jsx111(PoolField2, { label: "Pool for the disk", place, form }),
+          /* @__PURE__ */ jsxs101(Columns, { children: [
+            /* @__PURE__ */ jsx111(NetworkFields2, { place, form }),
+            /* @__PURE__ */ jsx111(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") })
           ] })
         ] }),
-        !iso && /* @__PURE__ */ jsx110(
+        !iso && /* @__PURE__ */ jsx111(
           Card,
           {
             title: "First boot",
             description: "For images with cloud-init. Set a password or a key to be able to log in.",
-            children: /* @__PURE__ */ jsx110(GuestFields, { ...form.bind("guest") })
+            children: /* @__PURE__ */ jsx111(GuestFields, { ...form.bind("guest") })
           }
         )
       ]
@@ -11418,7 +11480,7 @@ function FromImage({ iso }) {
 
 // src/screens/vms/create/template.tsx
 import { LayoutTemplate as LayoutTemplate2 } from "./lib-lucide-04e4c0bf.js";
-import { jsx as jsx111, jsxs as jsxs101 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx112, jsxs as jsxs102 } from "./lib-preact-3d10af82.js";
 function Choose({ vms: vms2, templates, first }) {
   const form = useForm({ template: first.name, name: "", start: true });
   const { name, start: start2 } = form.values;
@@ -11433,48 +11495,48 @@ function Choose({ vms: vms2, templates, first }) {
     if (task.state !== "done") throw new Error(task.error);
     return { name, startTask: start2 ? (await post(name, "start")).task_id : void 0 };
   };
-  return /* @__PURE__ */ jsxs101(
+  return /* @__PURE__ */ jsxs102(
     CreateForm,
     {
       missing: !isName(name) && "Give the VM a name.",
       check: taken ? { error: new ApiError(409, "vm-exists", `There is a VM named ${name} already.`) } : { answer: "" },
       amounts: { ...template, disk_bytes: sum(disks, (disk) => parseSize(disk.size) || 0) },
       command: clusterctl("vm", "clone", template.name, name || "NAME", start2 && "--start"),
-      options: /* @__PURE__ */ jsx111(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx112(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create,
       children: [
-        /* @__PURE__ */ jsxs101(Card, { title: "Source", children: [
-          /* @__PURE__ */ jsx111(SelectField, { label: "Template", options: templates.map((vm) => vm.name), ...form.bind("template") }),
-          /* @__PURE__ */ jsx111(
+        /* @__PURE__ */ jsxs102(Card, { title: "Source", children: [
+          /* @__PURE__ */ jsx112(SelectField, { label: "Template", options: templates.map((vm) => vm.name), ...form.bind("template") }),
+          /* @__PURE__ */ jsx112(
             Facts,
             {
               items: [
                 ["Size", `${plural(template.cpus, "vCPU")}, ${bytes(template.memory_bytes)}`],
                 ["Disks to copy", disks.map((disk) => disk.image).join(", ")],
                 ["Networks", spec?.nics?.map((nic) => nic.network).join(", ")],
-                ["Notes", spec?.description && /* @__PURE__ */ jsx111("span", { class: "vm-notes", children: spec.description })]
+                ["Notes", spec?.description && /* @__PURE__ */ jsx112("span", { class: "vm-notes", children: spec.description })]
               ]
             }
           )
         ] }),
-        /* @__PURE__ */ jsx111(Card, { title: "General", children: /* @__PURE__ */ jsx111(NameField2, { ...form.bind("name") }) })
+        /* @__PURE__ */ jsx112(Card, { title: "General", children: /* @__PURE__ */ jsx112(NameField2, { ...form.bind("name") }) })
       ]
     }
   );
 }
 function FromTemplate() {
-  return /* @__PURE__ */ jsx111(Loaded, { from: useVms(), children: ({ vms: vms2 }) => {
+  return /* @__PURE__ */ jsx112(Loaded, { from: useVms(), children: ({ vms: vms2 }) => {
     const templates = vms2.filter((vm) => vm.template);
-    if (templates[0]) return /* @__PURE__ */ jsx111(Choose, { vms: vms2, templates, first: templates[0] });
-    return /* @__PURE__ */ jsx111(Card, { flush: true, children: /* @__PURE__ */ jsx111(Empty, { icon: LayoutTemplate2, title: "No templates yet", children: "Prepare a VM, shut it down, and choose \u201CConvert to template\u201D in its menu." }) });
+    if (templates[0]) return /* @__PURE__ */ jsx112(Choose, { vms: vms2, templates, first: templates[0] });
+    return /* @__PURE__ */ jsx112(Card, { flush: true, children: /* @__PURE__ */ jsx112(Empty, { icon: LayoutTemplate2, title: "No templates yet", children: "Prepare a VM, shut it down, and choose \u201CConvert to template\u201D in its menu." }) });
   } });
 }
 
 // src/screens/vms/create/page.tsx
-import { Fragment as Fragment83, jsx as jsx112, jsxs as jsxs102 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment83, jsx as jsx113, jsxs as jsxs103 } from "./lib-preact-3d10af82.js";
 var WAYS = [
-  { id: "image", label: "Image", hint: "A ready-made disk", Icon: Cloud, Form: () => /* @__PURE__ */ jsx112(FromImage, { iso: false }) },
-  { id: "iso", label: "ISO", hint: "Run an installer", Icon: Disc32, Form: () => /* @__PURE__ */ jsx112(FromImage, { iso: true }) },
+  { id: "image", label: "Image", hint: "A ready-made disk", Icon: Cloud, Form: () => /* @__PURE__ */ jsx113(FromImage, { iso: false }) },
+  { id: "iso", label: "ISO", hint: "Run an installer", Icon: Disc32, Form: () => /* @__PURE__ */ jsx113(FromImage, { iso: true }) },
   { id: "container", label: "Container", hint: "A system or an OCI image", Icon: ContainerIcon2, Form: FromContainer },
   { id: "template", label: "Template", hint: "Clone a prepared VM", Icon: LayoutTemplate3, Form: FromTemplate },
   { id: "import", label: "Import", hint: "Proxmox, VMware, libvirt", Icon: Import, Form: FromImport },
@@ -11486,9 +11548,9 @@ function CreatePage() {
     ({ id }) => (id !== "import" || can("Imports.ImportVm")) && (id !== "host" || can("HostImports.Import"))
   );
   const chosen = ways.find(({ id }) => id === query("from")) ?? ways[0];
-  return /* @__PURE__ */ jsxs102(Fragment83, { children: [
-    /* @__PURE__ */ jsx112(PageHeader, { title: "Create a VM", back: { label: "Virtual machines", href: "/vms" } }),
-    /* @__PURE__ */ jsx112("div", { class: "vm-ways", role: "group", "aria-label": "Create from", children: ways.map(({ id, label, hint, Icon }) => /* @__PURE__ */ jsxs102(
+  return /* @__PURE__ */ jsxs103(Fragment83, { children: [
+    /* @__PURE__ */ jsx113(PageHeader, { title: "Create a VM", back: { label: "Virtual machines", href: "/vms" } }),
+    /* @__PURE__ */ jsx113("div", { class: "vm-ways", role: "group", "aria-label": "Create from", children: ways.map(({ id, label, hint, Icon }) => /* @__PURE__ */ jsxs103(
       "button",
       {
         type: "button",
@@ -11496,40 +11558,40 @@ function CreatePage() {
         "aria-pressed": id === chosen?.id,
         onClick: () => setQuery("from", id),
         children: [
-          /* @__PURE__ */ jsx112(Icon, {}),
-          /* @__PURE__ */ jsx112("strong", { children: label }),
-          /* @__PURE__ */ jsx112("span", { class: "hint wide-only", children: hint })
+          /* @__PURE__ */ jsx113(Icon, {}),
+          /* @__PURE__ */ jsx113("strong", { children: label }),
+          /* @__PURE__ */ jsx113("span", { class: "hint wide-only", children: hint })
         ]
       },
       id
     )) }),
-    chosen && /* @__PURE__ */ jsx112(chosen.Form, {})
+    chosen && /* @__PURE__ */ jsx113(chosen.Form, {})
   ] });
 }
 
 // src/screens/vms/list.tsx
 import { ContainerIcon as ContainerIcon3, Lock as Lock2, Monitor as Monitor4, Plus as Plus18, SearchX as SearchX3, ShieldCheck as ShieldCheck7, X as X5 } from "./lib-lucide-04e4c0bf.js";
-import { useMemo as useMemo9, useState as useState25 } from "./lib-preact-3d10af82.js";
+import { useMemo as useMemo10, useState as useState25 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/bulk.tsx
 import { signal as signal11 } from "./lib-preact-3d10af82.js";
 import { ArrowRightLeft as ArrowRightLeft4, OctagonX as OctagonX2, Pause as Pause2, Play as Play4, Power as Power4, RotateCw as RotateCw3, Tag, Trash2 as Trash220 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment84, jsx as jsx113, jsxs as jsxs103 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment84, jsx as jsx114, jsxs as jsxs104 } from "./lib-preact-3d10af82.js";
 function Outcome2({ total, failures }) {
-  if (failures.length === 0) return /* @__PURE__ */ jsxs103(Notice, { tone: "ok", children: [
+  if (failures.length === 0) return /* @__PURE__ */ jsxs104(Notice, { tone: "ok", children: [
     "Done for ",
     plural(total, "VM"),
     "."
   ] });
-  return /* @__PURE__ */ jsxs103(Fragment84, { children: [
-    /* @__PURE__ */ jsxs103(Notice, { tone: "danger", children: [
+  return /* @__PURE__ */ jsxs104(Fragment84, { children: [
+    /* @__PURE__ */ jsxs104(Notice, { tone: "danger", children: [
       "Failed for ",
       failures.length,
       " of ",
       plural(total, "VM"),
       "."
     ] }),
-    /* @__PURE__ */ jsx113(Facts, { items: failures })
+    /* @__PURE__ */ jsx114(Facts, { items: failures })
   ] });
 }
 function bulk(selected, spec) {
@@ -11561,26 +11623,26 @@ function bulk(selected, spec) {
     title: `${spec.title ?? spec.label} ${plural(names.length, "VM")}`,
     vm: "any",
     when: names.length > 0,
-    description: /* @__PURE__ */ jsxs103(Fragment84, { children: [
-      /* @__PURE__ */ jsx113("p", { children: someOf(names, 12) }),
-      skipped > 0 && /* @__PURE__ */ jsxs103("p", { children: [
+    description: /* @__PURE__ */ jsxs104(Fragment84, { children: [
+      /* @__PURE__ */ jsx114("p", { children: someOf(names, 12) }),
+      skipped > 0 && /* @__PURE__ */ jsxs104("p", { children: [
         "Skipped, because this does not apply to them: ",
         plural(skipped, "selected VM"),
         "."
       ] })
     ] }),
-    form: (form) => finished.value === void 0 ? spec.form?.(form) : /* @__PURE__ */ jsxs103("div", { class: "field", children: [
-      /* @__PURE__ */ jsxs103("span", { class: "hint", children: [
+    form: (form) => finished.value === void 0 ? spec.form?.(form) : /* @__PURE__ */ jsxs104("div", { class: "field", children: [
+      /* @__PURE__ */ jsxs104("span", { class: "hint", children: [
         finished.value,
         " of ",
         names.length,
         " finished. Cancel skips those that have not begun."
       ] }),
-      /* @__PURE__ */ jsx113(Progress, { label: "Progress", done: finished.value, total: names.length })
+      /* @__PURE__ */ jsx114(Progress, { label: "Progress", done: finished.value, total: names.length })
     ] }),
     command: (values) => spec.command(names, values),
     run,
-    result: (failures) => /* @__PURE__ */ jsx113(Outcome2, { total: names.length, failures })
+    result: (failures) => /* @__PURE__ */ jsx114(Outcome2, { total: names.length, failures })
   });
 }
 var simple2 = (verb) => ({
@@ -11591,7 +11653,7 @@ var simple2 = (verb) => ({
 var graceful2 = (verb) => ({
   applies: APPLIES[verb],
   initial: GRACEFUL,
-  form: (form) => /* @__PURE__ */ jsx113(GracefulFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx114(GracefulFields, { form }),
   command: (names, values) => clusterctl("vm", verb, names, gracefulFlags(values)),
   run: (name, values) => post(name, verb, values)
 });
@@ -11610,7 +11672,7 @@ var bulkActions = (vms2) => [
     applies: APPLIES.migrate,
     atOnce: 1,
     initial: { target: "" },
-    form: (form) => /* @__PURE__ */ jsx113(NodeField, { label: "Target node", ...form.bind("target") }),
+    form: (form) => /* @__PURE__ */ jsx114(NodeField, { label: "Target node", ...form.bind("target") }),
     command: (names, { target }) => names.map((name) => clusterctl("vm", "migrate", name, target || void 0)).join("\n"),
     run: (name, values) => post(name, "migrate", values)
   }),
@@ -11622,7 +11684,7 @@ var bulkActions = (vms2) => [
     applies: () => true,
     atOnce: 4,
     initial: { tag: "" },
-    form: (form) => /* @__PURE__ */ jsx113(TextField, { label: "Tag", required: true, pattern: "[\\w+.\\-]{1,64}", ...form.bind("tag") }),
+    form: (form) => /* @__PURE__ */ jsx114(TextField, { label: "Tag", required: true, pattern: "[\\w+.\\-]{1,64}", ...form.bind("tag") }),
     command: (names, { tag }) => {
       const tagged = new Set(vms2.filter((vm) => vm.tags.includes(tag)).map((vm) => vm.name));
       const commands = names.filter((name) => !tagged.has(name));
@@ -11643,46 +11705,46 @@ var bulkActions = (vms2) => [
     confirm: "These VMs are removed from the cluster. Deleted disks cannot be brought back.",
     confirmName: "delete",
     initial: { withDisks: mustDeleteDisks() },
-    form: (form) => /* @__PURE__ */ jsx113(DisksField, { form }),
+    form: (form) => /* @__PURE__ */ jsx114(DisksField, { form }),
     command: (names, { withDisks }) => clusterctl("vm", "delete", names, withDisks && "--with-disks"),
     run: (name, { withDisks }) => remove4(name, withDisks)
   })
 ];
 
 // src/screens/vms/list.tsx
-import { Fragment as Fragment85, jsx as jsx114, jsxs as jsxs104 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment85, jsx as jsx115, jsxs as jsxs105 } from "./lib-preact-3d10af82.js";
 var SHOWN_TAGS = 2;
-var HA_ICON = /* @__PURE__ */ jsx114(ShieldCheck7, { class: "muted", role: "img", "aria-label": "High availability" });
-var CONTAINER_ICON = /* @__PURE__ */ jsx114(ContainerIcon3, { class: "muted", role: "img", "aria-label": "Container" });
-var PROTECTED_ICON = /* @__PURE__ */ jsx114(Lock2, { class: "muted", role: "img", "aria-label": "Protected" });
+var HA_ICON = /* @__PURE__ */ jsx115(ShieldCheck7, { class: "muted", role: "img", "aria-label": "High availability" });
+var CONTAINER_ICON = /* @__PURE__ */ jsx115(ContainerIcon3, { class: "muted", role: "img", "aria-label": "Container" });
+var PROTECTED_ICON = /* @__PURE__ */ jsx115(Lock2, { class: "muted", role: "img", "aria-label": "Protected" });
 var typeOf2 = (vm) => vm.container ? "container" : "VM";
 var cpuShare = ({ usage, cpus }) => usage ? usage.cpu_milli / (1e3 * cpus) : -1;
 var COLUMNS22 = [
   {
     title: "Name",
     sort: (vm) => vm.name,
-    cell: (vm) => /* @__PURE__ */ jsxs104("div", { class: "row", children: [
-      /* @__PURE__ */ jsx114("a", { class: "name truncate", href: url`/vms/${vm.name}`, children: vm.name }),
+    cell: (vm) => /* @__PURE__ */ jsxs105("div", { class: "row", children: [
+      /* @__PURE__ */ jsx115("a", { class: "name truncate", href: url`/vms/${vm.name}`, children: vm.name }),
       vm.container && CONTAINER_ICON,
       vm.ha && HA_ICON,
       vm.protected && PROTECTED_ICON
     ] })
   },
-  { title: "State", width: "124px", sort: stateOf, cell: (vm) => /* @__PURE__ */ jsx114(VmStatus, { vm }) },
+  { title: "State", width: "124px", sort: stateOf, cell: (vm) => /* @__PURE__ */ jsx115(VmStatus, { vm }) },
   {
     title: "ID",
     width: "68px",
     wideOnly: true,
     sort: (vm) => vm.vmid ?? 0,
-    cell: (vm) => /* @__PURE__ */ jsx114("span", { class: "muted number", children: vm.vmid })
+    cell: (vm) => /* @__PURE__ */ jsx115("span", { class: "muted number", children: vm.vmid })
   },
   { title: "Node", width: "8%", wideOnly: true, sort: (vm) => vm.node, cell: (vm) => vm.node },
   {
     title: "Tags",
     width: "16%",
     wideOnly: true,
-    cell: ({ tags }) => /* @__PURE__ */ jsxs104("div", { class: "row vm-tags", children: [
-      tags.slice(0, SHOWN_TAGS).map((tag, at) => /* @__PURE__ */ jsx114(
+    cell: ({ tags }) => /* @__PURE__ */ jsxs105("div", { class: "row vm-tags", children: [
+      tags.slice(0, SHOWN_TAGS).map((tag, at) => /* @__PURE__ */ jsx115(
         "button",
         {
           type: "button",
@@ -11693,7 +11755,7 @@ var COLUMNS22 = [
         },
         at
       )),
-      tags.length > SHOWN_TAGS && /* @__PURE__ */ jsxs104("span", { class: "muted", title: tags.join(", "), children: [
+      tags.length > SHOWN_TAGS && /* @__PURE__ */ jsxs105("span", { class: "muted", title: tags.join(", "), children: [
         "+",
         tags.length - SHOWN_TAGS
       ] })
@@ -11704,14 +11766,14 @@ var COLUMNS22 = [
     width: "12%",
     wideOnly: true,
     sort: cpuShare,
-    cell: (vm) => vm.usage ? /* @__PURE__ */ jsx114("div", { class: "vm-cpu", children: /* @__PURE__ */ jsx114(Meter, { label: "CPU", value: cpuShare(vm), max: 1, text: `${Math.round(100 * cpuShare(vm))}% of ${vm.cpus}` }) }) : /* @__PURE__ */ jsx114("span", { class: "muted", children: plural(vm.cpus, "vCPU") })
+    cell: (vm) => vm.usage ? /* @__PURE__ */ jsx115("div", { class: "vm-cpu", children: /* @__PURE__ */ jsx115(Meter, { label: "CPU", value: cpuShare(vm), max: 1, text: `${Math.round(100 * cpuShare(vm))}% of ${vm.cpus}` }) }) : /* @__PURE__ */ jsx115("span", { class: "muted", children: plural(vm.cpus, "vCPU") })
   },
   {
     title: "Memory",
     width: "17%",
     wideOnly: true,
     sort: (vm) => vm.usage?.memory_used_bytes ?? -1 / vm.memory_bytes,
-    cell: ({ usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx114(MemoryMeter, { used: usage.memory_used_bytes, all: memory_bytes }) : /* @__PURE__ */ jsx114("span", { class: "muted", children: bytes(memory_bytes) })
+    cell: ({ usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx115(MemoryMeter, { used: usage.memory_used_bytes, all: memory_bytes }) : /* @__PURE__ */ jsx115("span", { class: "muted", children: bytes(memory_bytes) })
   },
   {
     title: "Uptime",
@@ -11727,17 +11789,17 @@ var COLUMNS22 = [
     width: "56px",
     right: true,
     // The actions are made when the menu opens, not for each row.
-    cell: (vm) => (can("Vms.Start", vm) || mayClone(vm)) && /* @__PURE__ */ jsx114(Menu, { label: `Actions for ${vm.name}`, items: () => menuItems(vmActions(vm)) })
+    cell: (vm) => (can("Vms.Start", vm) || mayClone(vm)) && /* @__PURE__ */ jsx115(Menu, { label: `Actions for ${vm.name}`, items: () => menuItems(vmActions(vm)) })
   }
 ];
 function Filter2({ name, counts }) {
   const chosen = query(name);
-  return useMemo9(() => filterSelect(name, counts, chosen), [name, counts, chosen]);
+  return useMemo10(() => filterSelect(name, counts, chosen), [name, counts, chosen]);
 }
 function filterSelect(name, counts, chosen) {
   const values = [.../* @__PURE__ */ new Set([...counts.keys(), chosen])].filter(Boolean).sort();
   if (values.length === 0) return null;
-  return /* @__PURE__ */ jsxs104(
+  return /* @__PURE__ */ jsxs105(
     "select",
     {
       class: "input vm-filter",
@@ -11745,12 +11807,12 @@ function filterSelect(name, counts, chosen) {
       value: chosen,
       onChange: (event) => setQuery(name, event.currentTarget.value),
       children: [
-        /* @__PURE__ */ jsxs104("option", { value: "", children: [
+        /* @__PURE__ */ jsxs105("option", { value: "", children: [
           "All ",
           name,
           "s"
         ] }),
-        values.map((value) => /* @__PURE__ */ jsxs104("option", { value, children: [
+        values.map((value) => /* @__PURE__ */ jsxs105("option", { value, children: [
           ["type", "state"].includes(name) ? capitalize(value) : value,
           " (",
           counts.get(value) ?? 0,
@@ -11771,11 +11833,11 @@ function indexOf(vms2) {
   };
 }
 function Filtered({ all }) {
-  const vms2 = useMemo9(() => sorted(all, (vm) => vm.name, false), [all]);
+  const vms2 = useMemo10(() => sorted(all, (vm) => vm.name, false), [all]);
   const [text2, type, state, node, tag] = [query("q"), query("type"), query("state"), query("node"), query("tag")];
   const [keys, setKeys] = useState25(/* @__PURE__ */ new Set());
-  const index = useMemo9(() => indexOf(vms2), [vms2]);
-  const shown3 = useMemo9(() => {
+  const index = useMemo10(() => indexOf(vms2), [vms2]);
+  const shown3 = useMemo10(() => {
     const words2 = text2.toLowerCase().split(/\s+/);
     const hasWords = (found = "") => words2.every((word) => found.includes(word));
     return vms2.filter(
@@ -11783,16 +11845,16 @@ function Filtered({ all }) {
     );
   }, [vms2, text2, type, state, node, tag]);
   const selected = keys.size > 0 ? shown3.filter((vm) => keys.has(vm.name)) : [];
-  return /* @__PURE__ */ jsxs104(Fragment85, { children: [
-    /* @__PURE__ */ jsxs104("div", { class: "row wrap vm-toolbar", children: [
-      /* @__PURE__ */ jsx114(SearchBox, { label: "Search VMs", value: text2, onChange: (value) => typeQuery("q", value) }),
-      (type || index.types.has("container")) && /* @__PURE__ */ jsx114(Filter2, { name: "type", counts: index.types }),
-      /* @__PURE__ */ jsx114(Filter2, { name: "state", counts: index.states }),
-      /* @__PURE__ */ jsx114(Filter2, { name: "node", counts: index.nodes }),
-      /* @__PURE__ */ jsx114(Filter2, { name: "tag", counts: index.tags }),
-      /* @__PURE__ */ jsx114("span", { class: "muted small-text", role: "status", children: shown3.length < vms2.length && `${grouped(shown3.length)} of ${plural(vms2.length, "VM")}` })
+  return /* @__PURE__ */ jsxs105(Fragment85, { children: [
+    /* @__PURE__ */ jsxs105("div", { class: "row wrap vm-toolbar", children: [
+      /* @__PURE__ */ jsx115(SearchBox, { label: "Search VMs", value: text2, onChange: (value) => typeQuery("q", value) }),
+      (type || index.types.has("container")) && /* @__PURE__ */ jsx115(Filter2, { name: "type", counts: index.types }),
+      /* @__PURE__ */ jsx115(Filter2, { name: "state", counts: index.states }),
+      /* @__PURE__ */ jsx115(Filter2, { name: "node", counts: index.nodes }),
+      /* @__PURE__ */ jsx115(Filter2, { name: "tag", counts: index.tags }),
+      /* @__PURE__ */ jsx115("span", { class: "muted small-text", role: "status", children: shown3.length < vms2.length && `${grouped(shown3.length)} of ${plural(vms2.length, "VM")}` })
     ] }),
-    /* @__PURE__ */ jsx114(Card, { flush: true, children: /* @__PURE__ */ jsx114(
+    /* @__PURE__ */ jsx115(Card, { flush: true, children: /* @__PURE__ */ jsx115(
       Table,
       {
         label: "Virtual machines",
@@ -11803,34 +11865,34 @@ function Filtered({ all }) {
         sortBy: "Name",
         presorted: true,
         selection: can("Vms.Start", "any") ? { keys, onChange: setKeys } : void 0,
-        empty: /* @__PURE__ */ jsx114(
+        empty: /* @__PURE__ */ jsx115(
           Empty,
           {
             icon: SearchX3,
             title: "No VM matches",
-            action: /* @__PURE__ */ jsx114(Button, { onClick: () => navigate("/vms", { replace: true }), children: "Clear the filters" }),
+            action: /* @__PURE__ */ jsx115(Button, { onClick: () => navigate("/vms", { replace: true }), children: "Clear the filters" }),
             children: "The search covers names, IDs, nodes and tags."
           }
         )
       }
     ) }),
-    selected.length > 0 && /* @__PURE__ */ jsxs104("div", { class: "row wrap vm-selection", role: "group", "aria-label": "Selected VMs", children: [
-      /* @__PURE__ */ jsx114(Button, { variant: "ghost", small: true, icon: X5, label: "Clear the selection", onClick: () => setKeys(/* @__PURE__ */ new Set()) }),
-      /* @__PURE__ */ jsxs104("strong", { children: [
+    selected.length > 0 && /* @__PURE__ */ jsxs105("div", { class: "row wrap vm-selection", role: "group", "aria-label": "Selected VMs", children: [
+      /* @__PURE__ */ jsx115(Button, { variant: "ghost", small: true, icon: X5, label: "Clear the selection", onClick: () => setKeys(/* @__PURE__ */ new Set()) }),
+      /* @__PURE__ */ jsxs105("strong", { children: [
         grouped(selected.length),
         " selected"
       ] }),
-      /* @__PURE__ */ jsx114(ActionBar, { actions: bulkActions(selected), buttons: 3 })
+      /* @__PURE__ */ jsx115(ActionBar, { actions: bulkActions(selected), buttons: 3 })
     ] })
   ] });
 }
 function VmList() {
   const resource = useVms(USAGE_MS);
-  const vms2 = resource.data?.vms ?? [];
-  const create = can("Vms.Create", "any") && /* @__PURE__ */ jsx114(Button, { variant: "primary", icon: Plus18, href: CREATE_PAGE, children: "Create VM" });
-  const running = vms2.filter((vm) => vm.phase === "started").length;
-  return /* @__PURE__ */ jsxs104(Fragment85, { children: [
-    /* @__PURE__ */ jsx114(
+  const vms2 = useMarkedVms(resource.data?.vms) ?? [];
+  const create = can("Vms.Create", "any") && /* @__PURE__ */ jsx115(Button, { variant: "primary", icon: Plus18, href: readOnly.value ? void 0 : CREATE_PAGE, disabled: readOnly.value, children: "Create VM" });
+  const running = vms2.filter((vm) => vm.phase === "started" && !vm.unconfirmed).length;
+  return /* @__PURE__ */ jsxs105(Fragment85, { children: [
+    /* @__PURE__ */ jsx115(
       PageHeader,
       {
         title: "Virtual machines",
@@ -11838,7 +11900,7 @@ function VmList() {
         children: vms2.length > 0 && create
       }
     ),
-    /* @__PURE__ */ jsx114(Loaded, { from: resource, children: ({ vms: vms3 }) => vms3.length > 0 ? /* @__PURE__ */ jsx114(Filtered, { all: vms3 }) : /* @__PURE__ */ jsx114(Card, { flush: true, children: /* @__PURE__ */ jsx114(Empty, { icon: Monitor4, title: "No VMs yet", action: create, children: create ? "Begin with a cloud image, an installer ISO, a container, or a VM from another hypervisor." : "The VMs that you may see appear here." }) }) })
+    /* @__PURE__ */ jsx115(Loaded, { from: resource, children: () => vms2.length > 0 ? /* @__PURE__ */ jsx115(Filtered, { all: vms2 }) : /* @__PURE__ */ jsx115(Card, { flush: true, children: /* @__PURE__ */ jsx115(Empty, { icon: Monitor4, title: "No VMs yet", action: create, children: create ? "Begin with a cloud image, an installer ISO, a container, or a VM from another hypervisor." : "The VMs that you may see appear here." }) }) })
   ] });
 }
 
@@ -11847,7 +11909,7 @@ import { Compass as Compass2, ListChecks as ListChecks3 } from "./lib-lucide-04e
 
 // src/screens/vms/container/logs.tsx
 import { useEffect as useEffect21, useState as useState26 } from "./lib-preact-3d10af82.js";
-import { jsx as jsx115, jsxs as jsxs105 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx116, jsxs as jsxs106 } from "./lib-preact-3d10af82.js";
 var LINES = 1e3;
 var KEPT_CHARACTERS = 256 * 1024;
 var RETRY_MS2 = 5e3;
@@ -11879,17 +11941,17 @@ function LogsTab({ vm }) {
       stop.abort();
     };
   }, [hasRun, follow2, attempt]);
-  return /* @__PURE__ */ jsxs105(Card, { title: "Logs", description: "An application's output, or a system's console.", children: [
-    /* @__PURE__ */ jsx115(ErrorNotice, { error }),
-    /* @__PURE__ */ jsx115(Log, { label: "Container log", text: text2.replace(CONTROLS, "") || "There is no output yet." }),
-    /* @__PURE__ */ jsx115(Command, { text: clusterctl("container", "logs", vm.name, "--tail", LINES, follow2 && "--follow") })
+  return /* @__PURE__ */ jsxs106(Card, { title: "Logs", description: "An application's output, or a system's console.", children: [
+    /* @__PURE__ */ jsx116(ErrorNotice, { error }),
+    /* @__PURE__ */ jsx116(Log, { label: "Container log", text: text2.replace(CONTROLS, "") || "There is no output yet." }),
+    /* @__PURE__ */ jsx116(Command, { text: clusterctl("container", "logs", vm.name, "--tail", LINES, follow2 && "--follow") })
   ] });
 }
 
 // src/screens/vms/container/shell.tsx
 import { ClipboardPaste as ClipboardPaste2, RotateCw as RotateCw4 } from "./lib-lucide-04e4c0bf.js";
 import { useEffect as useEffect22, useRef as useRef11, useState as useState27 } from "./lib-preact-3d10af82.js";
-import { jsx as jsx116, jsxs as jsxs106 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx117, jsxs as jsxs107 } from "./lib-preact-3d10af82.js";
 function ShellTab({ vm }) {
   const frame = useRef11(null);
   const host = useRef11(null);
@@ -11909,33 +11971,33 @@ function ShellTab({ vm }) {
   const runs = ["started", "migrating", "stopping"].includes(vm.phase);
   useEffect22(() => runs ? terminal?.start(vm.name, setState) : void 0, [terminal, runs, session2]);
   const waits = runs && !ended;
-  return /* @__PURE__ */ jsxs106("div", { ref: frame, class: "stack tight vm-console", children: [
-    /* @__PURE__ */ jsxs106("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsx116("span", { class: "grow nowrap vm-line", role: "status", children: connected2 ? /* @__PURE__ */ jsx116(Status, { state: "ok", label: "Connected" }) : /* @__PURE__ */ jsx116(
+  return /* @__PURE__ */ jsxs107("div", { ref: frame, class: "stack tight vm-console", children: [
+    /* @__PURE__ */ jsxs107("div", { class: "row wrap", children: [
+      /* @__PURE__ */ jsx117("span", { class: "grow nowrap vm-line", role: "status", children: connected2 ? /* @__PURE__ */ jsx117(Status, { state: "ok", label: "Connected" }) : /* @__PURE__ */ jsx117(
         Status,
         {
           state: waits ? "starting" : "stopped",
           label: waits ? "Connecting" : runs ? "Ended" : "Not running"
         }
       ) }),
-      /* @__PURE__ */ jsx116(Button, { icon: ClipboardPaste2, disabled: !connected2, onClick: () => void pasteInto(terminal), children: "Paste" }),
-      /* @__PURE__ */ jsx116(Button, { icon: RotateCw4, disabled: !runs || !terminal, onClick: () => setSession(session2 + 1), children: "New shell" })
+      /* @__PURE__ */ jsx117(Button, { icon: ClipboardPaste2, disabled: !connected2, onClick: () => void pasteInto(terminal), children: "Paste" }),
+      /* @__PURE__ */ jsx117(Button, { icon: RotateCw4, disabled: !runs || !terminal, onClick: () => setSession(session2 + 1), children: "New shell" })
     ] }),
-    ended && /* @__PURE__ */ jsx116(Notice, { tone: ended.failed ? "warn" : "neutral", children: ended.text }),
-    /* @__PURE__ */ jsxs106("div", { class: "vm-screen", children: [
-      /* @__PURE__ */ jsx116("div", { ref: host }),
-      !runs && /* @__PURE__ */ jsx116("p", { children: "The shell opens when the container runs." })
+    ended && /* @__PURE__ */ jsx117(Notice, { tone: ended.failed ? "warn" : "neutral", children: ended.text }),
+    /* @__PURE__ */ jsxs107("div", { class: "vm-screen", children: [
+      /* @__PURE__ */ jsx117("div", { ref: host }),
+      !runs && /* @__PURE__ */ jsx117("p", { children: "The shell opens when the container runs." })
     ] }),
-    /* @__PURE__ */ jsxs106("p", { class: "hint wide-only", children: [
+    /* @__PURE__ */ jsxs107("p", { class: "hint wide-only", children: [
       "Leaving this tab or a migration ends the shell. ",
-      /* @__PURE__ */ jsx116("kbd", { children: "Ctrl-Shift-C" }),
+      /* @__PURE__ */ jsx117("kbd", { children: "Ctrl-Shift-C" }),
       " copies, ",
-      /* @__PURE__ */ jsx116("kbd", { children: "Ctrl-Shift-V" }),
+      /* @__PURE__ */ jsx117("kbd", { children: "Ctrl-Shift-V" }),
       " pastes, and ",
-      /* @__PURE__ */ jsx116("kbd", { children: "Ctrl-]" }),
+      /* @__PURE__ */ jsx117("kbd", { children: "Ctrl-]" }),
       " leaves the terminal. From your own terminal:",
       " ",
-      /* @__PURE__ */ jsx116("code", { children: clusterctl("container", "shell", vm.name) })
+      /* @__PURE__ */ jsx117("code", { children: clusterctl("container", "shell", vm.name) })
     ] })
   ] });
 }
@@ -11943,7 +12005,7 @@ function ShellTab({ vm }) {
 // src/screens/vms/display.tsx
 import { ClipboardPaste as ClipboardPaste3, Keyboard, Maximize } from "./lib-lucide-04e4c0bf.js";
 import { useEffect as useEffect23, useRef as useRef12, useState as useState28 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment86, jsx as jsx117, jsxs as jsxs107 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment86, jsx as jsx118, jsxs as jsxs108 } from "./lib-preact-3d10af82.js";
 var LABELS2 = { connecting: "Connecting\u2026", connected: "Connected", reconnecting: "Reconnecting\u2026" };
 var LAYOUTS2 = [{ value: "", label: "As in the VM's options" }, ...KEYBOARDS];
 var pasteText = (vm) => action({
@@ -11955,9 +12017,9 @@ var pasteText = (vm) => action({
   vm,
   description: "The text is typed on the VM's keyboard, with up to 4096 keys.",
   initial: { text: "", keyboard: "" },
-  form: (form) => /* @__PURE__ */ jsxs107(Fragment86, { children: [
-    /* @__PURE__ */ jsx117(TextField, { label: "Text", rows: 5, mono: true, required: true, ...form.bind("text") }),
-    /* @__PURE__ */ jsx117(SelectField, { label: "Keyboard layout of the guest", options: LAYOUTS2, ...form.bind("keyboard") })
+  form: (form) => /* @__PURE__ */ jsxs108(Fragment86, { children: [
+    /* @__PURE__ */ jsx118(TextField, { label: "Text", rows: 5, mono: true, required: true, ...form.bind("text") }),
+    /* @__PURE__ */ jsx118(SelectField, { label: "Keyboard layout of the guest", options: LAYOUTS2, ...form.bind("keyboard") })
   ] }),
   // The text may be a password.
   command: ({ keyboard }) => clusterctl("vm", "send-keys", vm.name, option("--keyboard", keyboard), "--text-file", "-"),
@@ -11995,58 +12057,58 @@ function Display({ vm }) {
     await (document.fullscreenElement ? document.exitFullscreen() : frame.current?.requestFullscreen());
     viewer?.focus();
   };
-  return /* @__PURE__ */ jsxs107("div", { ref: frame, class: "stack tight vm-console vm-display", children: [
-    /* @__PURE__ */ jsxs107("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsx117("span", { class: "grow nowrap vm-line", role: "status", children: /* @__PURE__ */ jsx117(
+  return /* @__PURE__ */ jsxs108("div", { ref: frame, class: "stack tight vm-console vm-display", children: [
+    /* @__PURE__ */ jsxs108("div", { class: "row wrap", children: [
+      /* @__PURE__ */ jsx118("span", { class: "grow nowrap vm-line", role: "status", children: /* @__PURE__ */ jsx118(
         Status,
         {
           state: connected2 ? "ok" : runs ? "starting" : "stopped",
           label: runs ? LABELS2[link] : "Not running"
         }
       ) }),
-      /* @__PURE__ */ jsx117(CheckField, { label: "Scale to fit", value: scaled, onChange: setScaled }),
-      connected2 && /* @__PURE__ */ jsx117(ActionButton, { action: pasteText(vm) }),
-      /* @__PURE__ */ jsx117(Button, { icon: Keyboard, disabled: !connected2, onClick: () => viewer?.pressCtrlAltDel(), children: "Ctrl-Alt-Del" }),
-      document.fullscreenEnabled && /* @__PURE__ */ jsx117(Button, { icon: Maximize, onClick: () => void toggleFullScreen(), children: "Full screen" })
+      /* @__PURE__ */ jsx118(CheckField, { label: "Scale to fit", value: scaled, onChange: setScaled }),
+      connected2 && /* @__PURE__ */ jsx118(ActionButton, { action: pasteText(vm) }),
+      /* @__PURE__ */ jsx118(Button, { icon: Keyboard, disabled: !connected2, onClick: () => viewer?.pressCtrlAltDel(), children: "Ctrl-Alt-Del" }),
+      document.fullscreenEnabled && /* @__PURE__ */ jsx118(Button, { icon: Maximize, onClick: () => void toggleFullScreen(), children: "Full screen" })
     ] }),
-    problem && /* @__PURE__ */ jsx117(Notice, { tone: "warn", children: problem }),
-    /* @__PURE__ */ jsxs107("div", { class: "vm-screen", children: [
-      /* @__PURE__ */ jsx117("div", { ref: host, role: "group", "aria-label": `Display of ${vm.name}` }),
-      !runs && /* @__PURE__ */ jsx117("p", { children: "The display connects when the VM runs." })
+    problem && /* @__PURE__ */ jsx118(Notice, { tone: "warn", children: problem }),
+    /* @__PURE__ */ jsxs108("div", { class: "vm-screen", children: [
+      /* @__PURE__ */ jsx118("div", { ref: host, role: "group", "aria-label": `Display of ${vm.name}` }),
+      !runs && /* @__PURE__ */ jsx118("p", { children: "The display connects when the VM runs." })
     ] }),
-    /* @__PURE__ */ jsxs107("p", { class: "hint wide-only", children: [
-      /* @__PURE__ */ jsx117("kbd", { children: "Ctrl-]" }),
+    /* @__PURE__ */ jsxs108("p", { class: "hint wide-only", children: [
+      /* @__PURE__ */ jsx118("kbd", { children: "Ctrl-]" }),
       " leaves the display. For your own VNC viewer: ",
-      /* @__PURE__ */ jsx117("code", { children: clusterctl("vm", "vnc", vm.name) })
+      /* @__PURE__ */ jsx118("code", { children: clusterctl("vm", "vnc", vm.name) })
     ] })
   ] });
 }
 var showsDisplay = (vm) => vm.display && !vm.template && can("Displays.ConnectDisplay", vm);
 function DisplayTab({ vm }) {
-  if (showsDisplay(vm)) return /* @__PURE__ */ jsx117(Display, { vm });
-  if (vm.display && !vm.template) return /* @__PURE__ */ jsx117(Empty, { title: "Your role does not allow this display" });
-  return /* @__PURE__ */ jsx117(Empty, { title: "This VM has no display", children: "A display needs the Q35 machine. See the Hardware tab." });
+  if (showsDisplay(vm)) return /* @__PURE__ */ jsx118(Display, { vm });
+  if (vm.display && !vm.template) return /* @__PURE__ */ jsx118(Empty, { title: "Your role does not allow this display" });
+  return /* @__PURE__ */ jsx118(Empty, { title: "This VM has no display", children: "A display needs the Q35 machine. See the Hardware tab." });
 }
 
 // src/screens/vms/document.tsx
-import { jsx as jsx118 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx119 } from "./lib-preact-3d10af82.js";
 function DocumentTab({ vm }) {
   const resource = useDocument2(vm.name);
   const path = documentPath(vm.name);
-  return /* @__PURE__ */ jsx118(
+  return /* @__PURE__ */ jsx119(
     Card,
     {
       title: path,
       description: resource.data && `Revision ${resource.data.revision}. Every setting of the VM is in this file.`,
-      actions: /* @__PURE__ */ jsx118(ActionBar, { actions: [editDocument(path, { needs: "Config.Commit", vm, pending: true })] }),
-      children: /* @__PURE__ */ jsx118(Loaded, { from: resource, children: ({ text: text2 }) => /* @__PURE__ */ jsx118("div", { class: "vm-document", children: /* @__PURE__ */ jsx118(CodeBlock, { text: text2, copyLabel: "Copy document" }) }) })
+      actions: /* @__PURE__ */ jsx119(ActionBar, { actions: [editDocument(path, { needs: "Config.Commit", vm, pending: true })] }),
+      children: /* @__PURE__ */ jsx119(Loaded, { from: resource, children: ({ text: text2 }) => /* @__PURE__ */ jsx119("div", { class: "vm-document", children: /* @__PURE__ */ jsx119(CodeBlock, { text: text2, copyLabel: "Copy document" }) }) })
     }
   );
 }
 
 // src/screens/vms/hardware/devices.tsx
 import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus19, Unplug } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment87, jsx as jsx119, jsxs as jsxs108 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment87, jsx as jsx120, jsxs as jsxs109 } from "./lib-preact-3d10af82.js";
 function editNic(subject, at, all) {
   const networks = all.map(({ name }) => name);
   const onOverlay = ({ network }) => all.some((it) => it.name === network && isOverlay(it));
@@ -12067,8 +12129,8 @@ function editNic(subject, at, all) {
       trunks: nic?.trunks?.join(", ") ?? "",
       bandwidth: sizeText2(nic?.bandwidth)
     },
-    form: (form) => /* @__PURE__ */ jsxs108(Fragment87, { children: [
-      /* @__PURE__ */ jsx119(
+    form: (form) => /* @__PURE__ */ jsxs109(Fragment87, { children: [
+      /* @__PURE__ */ jsx120(
         SelectField,
         {
           label: "Network",
@@ -12077,20 +12139,20 @@ function editNic(subject, at, all) {
           onChange: (network) => form.set({ network, ip: "", ip6: "" })
         }
       ),
-      isPc(subject.spec) && /* @__PURE__ */ jsx119(SelectField, { label: "Model", options: MODELS, ...form.bind("model") }),
-      /* @__PURE__ */ jsxs108(Columns, { children: [
-        /* @__PURE__ */ jsx119(TextField, { label: "MAC address", placeholder: "Automatic", ...form.bind("mac") }),
-        /* @__PURE__ */ jsx119(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
+      isPc(subject.spec) && /* @__PURE__ */ jsx120(SelectField, { label: "Model", options: MODELS, ...form.bind("model") }),
+      /* @__PURE__ */ jsxs109(Columns, { children: [
+        /* @__PURE__ */ jsx120(TextField, { label: "MAC address", placeholder: "Automatic", ...form.bind("mac") }),
+        /* @__PURE__ */ jsx120(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
       ] }),
-      /* @__PURE__ */ jsx119(CheckField, { label: "Disconnected", hint: "The guest sees an unplugged cable.", ...form.bind("linkDown") }),
-      onOverlay(form.values) && /* @__PURE__ */ jsxs108(Columns, { children: [
-        /* @__PURE__ */ jsx119(TextField, { label: "IPv4 address", placeholder: "Automatic", ...form.bind("ip") }),
-        /* @__PURE__ */ jsx119(TextField, { label: "IPv6 address", placeholder: "Automatic", ...form.bind("ip6") })
+      /* @__PURE__ */ jsx120(CheckField, { label: "Disconnected", hint: "The guest sees an unplugged cable.", ...form.bind("linkDown") }),
+      onOverlay(form.values) && /* @__PURE__ */ jsxs109(Columns, { children: [
+        /* @__PURE__ */ jsx120(TextField, { label: "IPv4 address", placeholder: "Automatic", ...form.bind("ip") }),
+        /* @__PURE__ */ jsx120(TextField, { label: "IPv6 address", placeholder: "Automatic", ...form.bind("ip6") })
       ] }),
-      can("operator") && onOverlay(form.values) && /* @__PURE__ */ jsx119(CheckField, { label: "Drop spoofed packets", hint: "Turn this off for a router.", ...form.bind("guard") }),
-      can("operator") && !onOverlay(form.values) && /* @__PURE__ */ jsxs108(Columns, { children: [
-        /* @__PURE__ */ jsx119(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "The network's", ...form.bind("vlan") }),
-        /* @__PURE__ */ jsx119(TextField, { label: "Tagged VLANs", hint: "Such as 10, 20-29.", ...form.bind("trunks") })
+      can("operator") && onOverlay(form.values) && /* @__PURE__ */ jsx120(CheckField, { label: "Drop spoofed packets", hint: "Turn this off for a router.", ...form.bind("guard") }),
+      can("operator") && !onOverlay(form.values) && /* @__PURE__ */ jsxs109(Columns, { children: [
+        /* @__PURE__ */ jsx120(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "The network's", ...form.bind("vlan") }),
+        /* @__PURE__ */ jsx120(TextField, { label: "Tagged VLANs", hint: "Such as 10, 20-29.", ...form.bind("trunks") })
       ] })
     ] }),
     edits: (values) => ({
@@ -12128,14 +12190,15 @@ var settingsOf3 = (nic) => [
   nic.bandwidth && rate(parseSize(nic.bandwidth))
 ].filter(Boolean);
 function Nics({ subject }) {
-  const networks = useNetworks().data?.networks ?? [];
+  const known = useNetworks().data?.networks;
+  const networks = known ?? [];
   const rows = (subject.spec.nics ?? []).map((nic, at) => ({ ...nic, at }));
   const columns5 = [
     {
       title: "Network",
-      cell: (nic) => /* @__PURE__ */ jsxs108(Fragment87, { children: [
-        /* @__PURE__ */ jsx119("span", { class: "name", children: nic.network }),
-        nic.link_down && /* @__PURE__ */ jsx119("span", { class: "muted", children: " (disconnected)" })
+      cell: (nic) => /* @__PURE__ */ jsxs109(Fragment87, { children: [
+        /* @__PURE__ */ jsx120("span", { class: "name", children: nic.network }),
+        nic.link_down && /* @__PURE__ */ jsx120("span", { class: "muted", children: " (disconnected)" })
       ] })
     },
     {
@@ -12149,7 +12212,7 @@ function Nics({ subject }) {
       hideTitle: true,
       right: true,
       width: "56px",
-      cell: ({ at, network }) => /* @__PURE__ */ jsx119(
+      cell: ({ at, network }) => /* @__PURE__ */ jsx120(
         ActionMenu,
         {
           label: `Actions for NIC ${at}`,
@@ -12161,16 +12224,16 @@ function Nics({ subject }) {
       )
     }
   ];
-  return /* @__PURE__ */ jsx119(Card, { title: "Network interfaces", actions: /* @__PURE__ */ jsx119(ActionBar, { actions: [editNic(subject, rows.length, networks)] }), flush: true, children: /* @__PURE__ */ jsx119(
+  return /* @__PURE__ */ jsx120(Card, { title: "Network interfaces", actions: /* @__PURE__ */ jsx120(ActionBar, { actions: [editNic(subject, rows.length, networks)] }), flush: true, children: /* @__PURE__ */ jsx120(
     Table,
     {
       label: "Network interfaces",
       rows,
       columns: columns5,
       rowKey: (nic) => String(nic.at),
-      empty: /* @__PURE__ */ jsxs108("p", { class: "vm-none", children: [
+      empty: /* @__PURE__ */ jsxs109("p", { class: "vm-none", children: [
         "The VM has no NIC",
-        networks.length === 0 && ", and the cluster has no network",
+        known?.length === 0 && ", and the cluster has no network",
         "."
       ] })
     }
@@ -12180,7 +12243,7 @@ var NO_DISC = "none";
 function DiscField(field) {
   const options3 = imageOptions(useImages(), "iso");
   const unlisted = field.value !== NO_DISC && !options3.some(({ value }) => value === field.value);
-  return /* @__PURE__ */ jsx119(
+  return /* @__PURE__ */ jsx120(
     SelectField,
     {
       label: "Disc",
@@ -12195,7 +12258,7 @@ function editDrive(subject, at) {
   return edit2(subject, {
     ...disc ? { label: "Change disc", title: `Change the disc of ${subject.vm.name}`, icon: Disc33 } : { label: "Add drive", title: `Add a CD-ROM drive to ${subject.vm.name}`, submit: "Add", icon: Plus19 },
     initial: { disc: disc ?? NO_DISC },
-    form: (form) => /* @__PURE__ */ jsx119(DiscField, { ...form.bind("disc") }),
+    form: (form) => /* @__PURE__ */ jsx120(DiscField, { ...form.bind("disc") }),
     edits: (values) => ({ [`cdroms[${at}]`]: values.disc })
   });
 }
@@ -12211,12 +12274,12 @@ var eject = (subject, at) => edit2(subject, {
 });
 function Drives({ subject }) {
   const discs = subject.spec.cdroms ?? [];
-  return /* @__PURE__ */ jsxs108(Card, { title: "CD-ROM drives", actions: /* @__PURE__ */ jsx119(ActionBar, { actions: [editDrive(subject, discs.length)] }), flush: true, children: [
-    discs.length === 0 && /* @__PURE__ */ jsx119("p", { class: "vm-none", children: "The VM has no CD-ROM drive." }),
-    discs.map((disc, at) => /* @__PURE__ */ jsxs108("div", { class: "row vm-drive", children: [
-      /* @__PURE__ */ jsx119(Disc33, { class: "muted" }),
-      /* @__PURE__ */ jsx119("span", { class: disc === NO_DISC ? "grow muted" : "grow name", children: disc === NO_DISC ? "No disc" : disc }),
-      /* @__PURE__ */ jsx119(
+  return /* @__PURE__ */ jsxs109(Card, { title: "CD-ROM drives", actions: /* @__PURE__ */ jsx120(ActionBar, { actions: [editDrive(subject, discs.length)] }), flush: true, children: [
+    discs.length === 0 && /* @__PURE__ */ jsx120("p", { class: "vm-none", children: "The VM has no CD-ROM drive." }),
+    discs.map((disc, at) => /* @__PURE__ */ jsxs109("div", { class: "row vm-drive", children: [
+      /* @__PURE__ */ jsx120(Disc33, { class: "muted" }),
+      /* @__PURE__ */ jsx120("span", { class: disc === NO_DISC ? "grow muted" : "grow name", children: disc === NO_DISC ? "No disc" : disc }),
+      /* @__PURE__ */ jsx120(
         ActionMenu,
         {
           label: `Actions for drive ${at}`,
@@ -12233,11 +12296,11 @@ function Drives({ subject }) {
 
 // src/screens/vms/hardware/disks.tsx
 import { ArrowRightLeft as ArrowRightLeft5, Maximize2, Plus as Plus20, Unplug as Unplug2 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment88, jsx as jsx120, jsxs as jsxs109 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment88, jsx as jsx121, jsxs as jsxs110 } from "./lib-preact-3d10af82.js";
 var poolOf = (disk) => disk?.image.split("/")[0];
 function PoolField3({ form, except }) {
   const pools = (usePools().data?.pools ?? []).filter(({ name }) => name !== except);
-  return /* @__PURE__ */ jsx120(
+  return /* @__PURE__ */ jsx121(
     SelectField,
     {
       label: "Pool",
@@ -12248,7 +12311,7 @@ function PoolField3({ form, except }) {
     }
   );
 }
-var MountField = (props) => /* @__PURE__ */ jsx120(
+var MountField = (props) => /* @__PURE__ */ jsx121(
   TextField,
   {
     label: "Mount path",
@@ -12275,16 +12338,16 @@ var NEW_DISK = {
 function AddFields({ form, hasBuses }) {
   const isNew = form.values.source === NEW_DISK.source;
   const images = imageOptions(useImages(!isNew), "disk");
-  return /* @__PURE__ */ jsxs109(Fragment88, { children: [
-    /* @__PURE__ */ jsx120(Segmented, { label: "Source", options: [NEW_DISK.source, "Existing image"], ...form.bind("source") }),
-    isNew ? /* @__PURE__ */ jsxs109(Fragment88, { children: [
-      /* @__PURE__ */ jsx120(PoolField3, { form }),
-      /* @__PURE__ */ jsxs109(Columns, { children: [
-        /* @__PURE__ */ jsx120(SizeField, { label: "Size", required: true, ...form.bind("size") }),
-        /* @__PURE__ */ jsx120(TextField, { label: "Name", required: true, pattern: "[\\w.\\-]+", ...form.bind("name") })
+  return /* @__PURE__ */ jsxs110(Fragment88, { children: [
+    /* @__PURE__ */ jsx121(Segmented, { label: "Source", options: [NEW_DISK.source, "Existing image"], ...form.bind("source") }),
+    isNew ? /* @__PURE__ */ jsxs110(Fragment88, { children: [
+      /* @__PURE__ */ jsx121(PoolField3, { form }),
+      /* @__PURE__ */ jsxs110(Columns, { children: [
+        /* @__PURE__ */ jsx121(SizeField, { label: "Size", required: true, ...form.bind("size") }),
+        /* @__PURE__ */ jsx121(TextField, { label: "Name", required: true, pattern: "[\\w.\\-]+", ...form.bind("name") })
       ] })
-    ] }) : /* @__PURE__ */ jsxs109(Fragment88, { children: [
-      /* @__PURE__ */ jsx120(
+    ] }) : /* @__PURE__ */ jsxs110(Fragment88, { children: [
+      /* @__PURE__ */ jsx121(
         SelectField,
         {
           label: "Image",
@@ -12293,10 +12356,10 @@ function AddFields({ form, hasBuses }) {
           ...form.bind("image")
         }
       ),
-      /* @__PURE__ */ jsx120(CheckField, { label: "Read-only", hint: "Several VMs can share a read-only image.", ...form.bind("readonly") })
+      /* @__PURE__ */ jsx121(CheckField, { label: "Read-only", hint: "Several VMs can share a read-only image.", ...form.bind("readonly") })
     ] }),
-    /* @__PURE__ */ jsx120(SelectField, { label: "Format", options: ["raw", "qcow2"], ...form.bind("format") }),
-    hasBuses && /* @__PURE__ */ jsx120(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
+    /* @__PURE__ */ jsx121(SelectField, { label: "Format", options: ["raw", "qcow2"], ...form.bind("format") }),
+    hasBuses && /* @__PURE__ */ jsx121(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
   ] });
 }
 function add(subject, pool, taken) {
@@ -12311,9 +12374,9 @@ function add(subject, pool, taken) {
     submit: "Add",
     icon: Plus20,
     initial: { ...NEW_DISK, pool, name: name() },
-    form: (form) => /* @__PURE__ */ jsxs109(Fragment88, { children: [
-      /* @__PURE__ */ jsx120(AddFields, { form, hasBuses: isPc(spec) }),
-      spec.container && /* @__PURE__ */ jsx120(MountField, { ...form.bind("mount") })
+    form: (form) => /* @__PURE__ */ jsxs110(Fragment88, { children: [
+      /* @__PURE__ */ jsx121(AddFields, { form, hasBuses: isPc(spec) }),
+      spec.container && /* @__PURE__ */ jsx121(MountField, { ...form.bind("mount") })
     ] }),
     valid: (it) => it.source === NEW_DISK.source ? !!it.pool && !!it.name && parseSize(it.size) > 0 : !!it.image,
     edits: (values) => {
@@ -12341,13 +12404,13 @@ var change2 = (subject, disk) => edit2(subject, {
     iops: disk.iops ?? NaN,
     bandwidth: sizeText2(disk.bandwidth)
   },
-  form: (form) => /* @__PURE__ */ jsxs109(Fragment88, { children: [
-    isVolume(subject, disk) && /* @__PURE__ */ jsx120(MountField, { ...form.bind("mount") }),
-    /* @__PURE__ */ jsxs109(Columns, { children: [
-      /* @__PURE__ */ jsx120(NumberField, { label: "Requests per second", min: 10, placeholder: "No limit", ...form.bind("iops") }),
-      /* @__PURE__ */ jsx120(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
+  form: (form) => /* @__PURE__ */ jsxs110(Fragment88, { children: [
+    isVolume(subject, disk) && /* @__PURE__ */ jsx121(MountField, { ...form.bind("mount") }),
+    /* @__PURE__ */ jsxs110(Columns, { children: [
+      /* @__PURE__ */ jsx121(NumberField, { label: "Requests per second", min: 10, placeholder: "No limit", ...form.bind("iops") }),
+      /* @__PURE__ */ jsx121(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
     ] }),
-    /* @__PURE__ */ jsx120(
+    /* @__PURE__ */ jsx121(
       SelectField,
       {
         label: "Write cache",
@@ -12356,8 +12419,8 @@ var change2 = (subject, disk) => edit2(subject, {
         ...form.bind("cache")
       }
     ),
-    /* @__PURE__ */ jsx120(CheckField, { label: "Include in backups", ...form.bind("backup") }),
-    isPc(subject.spec) && /* @__PURE__ */ jsx120(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
+    /* @__PURE__ */ jsx121(CheckField, { label: "Include in backups", ...form.bind("backup") }),
+    isPc(subject.spec) && /* @__PURE__ */ jsx121(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
   ] }),
   edits: (values) => ({
     [`disks[${disk.at}].bus`]: values.bus,
@@ -12380,7 +12443,7 @@ var grow = ({ vm }, disk) => action({
   form: (form) => {
     const after = disk.sizeBytes + parseSize(form.values.more);
     const hint = after ? `From ${bytes(disk.sizeBytes)} to ${bytes(after)}.` : void 0;
-    return /* @__PURE__ */ jsx120(SizeField, { label: "Size to add", required: true, hint, ...form.bind("more") });
+    return /* @__PURE__ */ jsx121(SizeField, { label: "Size to add", required: true, hint, ...form.bind("more") });
   },
   command: ({ more }) => clusterctl("vm", "disk", "resize", vm.name, disk.image, `+${more}`),
   run: ({ more }) => post(vm.name, "resize-disk", { disk: disk.image, size_bytes: parseSize(more), relative: true })
@@ -12394,9 +12457,9 @@ var move = ({ vm }, disk) => action({
   vm,
   description: "The VM can keep running while its disk is copied.",
   initial: { pool: "", delete_source: false },
-  form: (form) => /* @__PURE__ */ jsxs109(Fragment88, { children: [
-    /* @__PURE__ */ jsx120(PoolField3, { form, except: poolOf(disk) }),
-    /* @__PURE__ */ jsx120(CheckField, { label: "Delete the old image afterwards", ...form.bind("delete_source") })
+  form: (form) => /* @__PURE__ */ jsxs110(Fragment88, { children: [
+    /* @__PURE__ */ jsx121(PoolField3, { form, except: poolOf(disk) }),
+    /* @__PURE__ */ jsx121(CheckField, { label: "Delete the old image afterwards", ...form.bind("delete_source") })
   ] }),
   command: ({ pool, delete_source }) => clusterctl("vm", "disk", "move", vm.name, disk.image, pool || "POOL", delete_source && "--delete-source"),
   run: (values) => post(vm.name, "move-disk", { disk: disk.image, ...values }),
@@ -12429,7 +12492,7 @@ function Disks2({ subject }) {
     return { ...disk, at, sizeBytes: (replicated ?? image)?.size_bytes ?? parseSize(disk.size) };
   });
   const columns5 = [
-    { title: "Image", wrap: true, cell: (disk) => /* @__PURE__ */ jsx120("span", { class: "name", children: disk.image }) },
+    { title: "Image", wrap: true, cell: (disk) => /* @__PURE__ */ jsx121("span", { class: "name", children: disk.image }) },
     ...subject.spec.container ? [{ title: "Mount", wrap: true, cell: mountOf }] : [],
     { title: "Size", width: "20%", cell: (disk) => disk.sizeBytes ? bytes(disk.sizeBytes) : "\u2013" },
     ...subject.spec.container ? [] : [{ title: "Bus", wideOnly: true, cell: (disk) => busOf(subject.spec, disk) }],
@@ -12444,7 +12507,7 @@ function Disks2({ subject }) {
       hideTitle: true,
       right: true,
       width: "56px",
-      cell: (disk) => /* @__PURE__ */ jsx120(
+      cell: (disk) => /* @__PURE__ */ jsx121(
         ActionMenu,
         {
           label: `Actions for ${disk.image}`,
@@ -12455,21 +12518,21 @@ function Disks2({ subject }) {
   ];
   const taken = [...disks.map((disk) => disk.image), ...images.map(imageId)];
   const adding = add(subject, poolOf(disks[0]) ?? pools?.[0]?.name ?? "", taken);
-  return /* @__PURE__ */ jsx120(Card, { title: "Disks", actions: /* @__PURE__ */ jsx120(ActionBar, { actions: [adding] }), flush: true, children: /* @__PURE__ */ jsx120(
+  return /* @__PURE__ */ jsx121(Card, { title: "Disks", actions: /* @__PURE__ */ jsx121(ActionBar, { actions: [adding] }), flush: true, children: /* @__PURE__ */ jsx121(
     Table,
     {
       label: "Disks",
       rows,
       columns: columns5,
       rowKey: (disk) => disk.image,
-      empty: /* @__PURE__ */ jsx120("p", { class: "vm-none", children: "The VM has no disk." })
+      empty: /* @__PURE__ */ jsx121("p", { class: "vm-none", children: "The VM has no disk." })
     }
   ) });
 }
 
 // src/screens/vms/hardware/shares.tsx
 import { Folder, Plus as Plus21 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment89, jsx as jsx121, jsxs as jsxs110 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment89, jsx as jsx122, jsxs as jsxs111 } from "./lib-preact-3d10af82.js";
 function editShare(subject, at, unused) {
   const { vm, spec } = subject;
   const share = spec.shares?.[at];
@@ -12480,8 +12543,8 @@ function editShare(subject, at, unused) {
     when: mappings.length > 0,
     description: "A VM with a share cannot migrate live. Backups and snapshots do not include the directory.",
     initial: { mapping: mappings[0] ?? "", mount: share?.mount ?? "", readonly: share ? !!share.readonly : true },
-    form: (form) => /* @__PURE__ */ jsxs110(Fragment89, { children: [
-      /* @__PURE__ */ jsx121(
+    form: (form) => /* @__PURE__ */ jsxs111(Fragment89, { children: [
+      /* @__PURE__ */ jsx122(
         SelectField,
         {
           label: "Mapping",
@@ -12490,8 +12553,8 @@ function editShare(subject, at, unused) {
           ...form.bind("mapping")
         }
       ),
-      spec.container && /* @__PURE__ */ jsx121(TextField, { label: "Mount point", placeholder: "/mnt/media", ...form.bind("mount") }),
-      /* @__PURE__ */ jsx121(CheckField, { label: "Read-only", hint: "A writable share rules out HA.", ...form.bind("readonly") })
+      spec.container && /* @__PURE__ */ jsx122(TextField, { label: "Mount point", placeholder: "/mnt/media", ...form.bind("mount") }),
+      /* @__PURE__ */ jsx122(CheckField, { label: "Read-only", hint: "A writable share rules out HA.", ...form.bind("readonly") })
     ] }),
     valid: (values) => !spec.container || values.mount.trim() !== "",
     edits: (values) => ({
@@ -12506,13 +12569,13 @@ function Shares({ subject }) {
   const mappings = useResource(can("operator") && "/mappings").data?.mappings ?? [];
   const unused = mappings.filter(({ name, kind }) => kind === "directory" && !shares.some(({ mapping }) => mapping === name)).map(({ name }) => name);
   if (shares.length === 0 && unused.length === 0) return null;
-  return /* @__PURE__ */ jsxs110(Card, { title: "Shares", actions: /* @__PURE__ */ jsx121(ActionBar, { actions: [editShare(subject, shares.length, unused)] }), flush: true, children: [
-    shares.length === 0 && /* @__PURE__ */ jsx121("p", { class: "vm-none", children: "The VM has no share." }),
-    shares.map(({ mapping, mount, readonly }, at) => /* @__PURE__ */ jsxs110("div", { class: "row vm-drive", children: [
-      /* @__PURE__ */ jsx121(Folder, { class: "muted" }),
-      /* @__PURE__ */ jsx121("span", { class: "grow name", children: mapping }),
-      /* @__PURE__ */ jsx121("span", { class: "muted", children: [mount, readonly ? "read-only" : "writable"].filter(Boolean).join(", ") }),
-      /* @__PURE__ */ jsx121(
+  return /* @__PURE__ */ jsxs111(Card, { title: "Shares", actions: /* @__PURE__ */ jsx122(ActionBar, { actions: [editShare(subject, shares.length, unused)] }), flush: true, children: [
+    shares.length === 0 && /* @__PURE__ */ jsx122("p", { class: "vm-none", children: "The VM has no share." }),
+    shares.map(({ mapping, mount, readonly }, at) => /* @__PURE__ */ jsxs111("div", { class: "row vm-drive", children: [
+      /* @__PURE__ */ jsx122(Folder, { class: "muted" }),
+      /* @__PURE__ */ jsx122("span", { class: "grow name", children: mapping }),
+      /* @__PURE__ */ jsx122("span", { class: "muted", children: [mount, readonly ? "read-only" : "writable"].filter(Boolean).join(", ") }),
+      /* @__PURE__ */ jsx122(
         ActionMenu,
         {
           label: `Actions for share ${mapping}`,
@@ -12527,9 +12590,9 @@ function Shares({ subject }) {
 }
 
 // src/screens/vms/hardware/tab.tsx
-import { jsx as jsx122, jsxs as jsxs111 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx123, jsxs as jsxs112 } from "./lib-preact-3d10af82.js";
 function Settings3(props) {
-  return /* @__PURE__ */ jsx122(Card, { title: props.title, actions: /* @__PURE__ */ jsx122(ActionBar, { actions: [props.edit] }), children: /* @__PURE__ */ jsx122(Facts, { items: props.items }) });
+  return /* @__PURE__ */ jsx123(Card, { title: props.title, actions: /* @__PURE__ */ jsx123(ActionBar, { actions: [props.edit] }), children: /* @__PURE__ */ jsx123(Facts, { items: props.items }) });
 }
 function cloudInitFacts({ spec: { cloud_init: init } }) {
   if (!init) return [["State", "Not set up"]];
@@ -12549,9 +12612,9 @@ function Cards({ subject }) {
   const { vm, spec } = subject;
   const { container, boot = {}, ha = {}, startup = {}, cpu = "baseline" } = spec;
   const limit = (most) => most ? `, up to ${most} with hot-plug` : "";
-  return /* @__PURE__ */ jsxs111("div", { class: "split", children: [
-    /* @__PURE__ */ jsxs111("div", { class: "stack", children: [
-      /* @__PURE__ */ jsx122(
+  return /* @__PURE__ */ jsxs112("div", { class: "split", children: [
+    /* @__PURE__ */ jsxs112("div", { class: "stack", children: [
+      /* @__PURE__ */ jsx123(
         Settings3,
         {
           title: "Processors and memory",
@@ -12564,30 +12627,30 @@ function Cards({ subject }) {
           ]
         }
       ),
-      container ? /* @__PURE__ */ jsx122(Settings3, { title: "Container", edit: editContainer(subject, container), items: containerFacts(container) }) : /* @__PURE__ */ jsx122(Settings3, { title: "Machine", edit: editMachine(subject), items: machineFacts(spec) }),
-      /* @__PURE__ */ jsx122(Disks2, { subject }),
-      /* @__PURE__ */ jsx122(Shares, { subject }),
-      /* @__PURE__ */ jsx122(Nics, { subject }),
-      !container && /* @__PURE__ */ jsx122(Drives, { subject })
+      container ? /* @__PURE__ */ jsx123(Settings3, { title: "Container", edit: editContainer(subject, container), items: containerFacts(container) }) : /* @__PURE__ */ jsx123(Settings3, { title: "Machine", edit: editMachine(subject), items: machineFacts(spec) }),
+      /* @__PURE__ */ jsx123(Disks2, { subject }),
+      /* @__PURE__ */ jsx123(Shares, { subject }),
+      /* @__PURE__ */ jsx123(Nics, { subject }),
+      !container && /* @__PURE__ */ jsx123(Drives, { subject })
     ] }),
-    /* @__PURE__ */ jsxs111("div", { class: "stack", children: [
-      /* @__PURE__ */ jsx122(
+    /* @__PURE__ */ jsxs112("div", { class: "stack", children: [
+      /* @__PURE__ */ jsx123(
         Settings3,
         {
           title: "Options",
           edit: editOptions(subject),
           items: [
             ["Boots with", !container && (boot.kernel ?? boot.firmware ?? (boot.uefi ? "UEFI" : "BIOS"))],
-            ["Command line", boot.cmdline && /* @__PURE__ */ jsx122("code", { children: boot.cmdline })],
+            ["Command line", boot.cmdline && /* @__PURE__ */ jsx123("code", { children: boot.cmdline })],
             ["At node boot", ON_BOOT.find(({ value }) => value === String(startup.on_boot ?? ""))?.label],
             ["Start order", startup.order],
             ["Keyboard layout", spec.keyboard && LAYOUTS.find(({ value }) => value === spec.keyboard)?.label],
             ["Protected", spec.protected ? "Yes" : "No"],
-            ["Tags", vm.tags.length > 0 ? /* @__PURE__ */ jsx122(Tags, { tags: vm.tags }) : "None"]
+            ["Tags", vm.tags.length > 0 ? /* @__PURE__ */ jsx123(Tags, { tags: vm.tags }) : "None"]
           ]
         }
       ),
-      /* @__PURE__ */ jsx122(
+      /* @__PURE__ */ jsx123(
         Settings3,
         {
           title: "High availability",
@@ -12601,17 +12664,17 @@ function Cards({ subject }) {
           ]
         }
       ),
-      !container && /* @__PURE__ */ jsx122(Settings3, { title: "cloud-init", edit: editCloudInit(subject), items: cloudInitFacts(subject) })
+      !container && /* @__PURE__ */ jsx123(Settings3, { title: "cloud-init", edit: editCloudInit(subject), items: cloudInitFacts(subject) })
     ] })
   ] });
 }
 function Hardware({ vm }) {
-  return /* @__PURE__ */ jsx122(Loaded, { from: useDocument2(vm.name), children: ({ value, revision }) => value && vm.phase !== "unreadable" ? /* @__PURE__ */ jsx122(Cards, { subject: { vm, spec: value, revision } }) : /* @__PURE__ */ jsx122(Notice, { tone: "danger", children: "The VM's document cannot be read. Repair it on the Document tab." }) });
+  return /* @__PURE__ */ jsx123(Loaded, { from: useDocument2(vm.name), children: ({ value, revision }) => value && vm.phase !== "unreadable" ? /* @__PURE__ */ jsx123(Cards, { subject: { vm, spec: value, revision } }) : /* @__PURE__ */ jsx123(Notice, { tone: "danger", children: "The VM's document cannot be read. Repair it on the Document tab." }) });
 }
 
 // src/screens/vms/pending.tsx
 import { Undo2 as Undo25 } from "./lib-lucide-04e4c0bf.js";
-import { jsx as jsx123 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx124 } from "./lib-preact-3d10af82.js";
 var revert = (vm, key2) => action({
   label: key2 ? "Revert" : "Revert all",
   title: `Revert ${key2 ?? "the pending changes"} of ${vm.name}`,
@@ -12621,17 +12684,17 @@ var revert = (vm, key2) => action({
   command: () => clusterctl("vm", "revert", vm.name, key2),
   run: () => api.post(url`/vms/${vm.name}/revert`, { keys: key2 ? [key2] : [] })
 });
-var shown2 = (value) => value ? /* @__PURE__ */ jsx123("code", { children: value }) : /* @__PURE__ */ jsx123("span", { class: "muted", children: "Not set" });
+var shown2 = (value) => value ? /* @__PURE__ */ jsx124("code", { children: value }) : /* @__PURE__ */ jsx124("span", { class: "muted", children: "Not set" });
 function PendingChanges({ vm }) {
   if (vm.pending.length === 0) return null;
-  return /* @__PURE__ */ jsx123(
+  return /* @__PURE__ */ jsx124(
     Card,
     {
       flush: true,
       title: "Pending changes",
       description: "They take effect at the VM's next start or reboot. The settings below include them.",
-      actions: /* @__PURE__ */ jsx123(ActionBar, { actions: [revert(vm)] }),
-      children: /* @__PURE__ */ jsx123(
+      actions: /* @__PURE__ */ jsx124(ActionBar, { actions: [revert(vm)] }),
+      children: /* @__PURE__ */ jsx124(
         Table,
         {
           label: "Pending changes",
@@ -12645,7 +12708,7 @@ function PendingChanges({ vm }) {
               title: "Actions",
               hideTitle: true,
               right: true,
-              cell: ({ key: key2 }) => /* @__PURE__ */ jsx123(ActionButton, { small: true, action: revert(vm, key2) })
+              cell: ({ key: key2 }) => /* @__PURE__ */ jsx124(ActionButton, { small: true, action: revert(vm, key2) })
             }
           ]
         }
@@ -12656,7 +12719,7 @@ function PendingChanges({ vm }) {
 
 // src/screens/vms/placement.tsx
 import { Eye, EyeOff } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment90, jsx as jsx124, jsxs as jsxs112 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment90, jsx as jsx125, jsxs as jsxs113 } from "./lib-preact-3d10af82.js";
 var MOBILITY = {
   live: "It can move while it runs",
   cold: "It has to be stopped to move",
@@ -12669,10 +12732,10 @@ function verdict2(place, best) {
     place.together > 0 && `has ${plural(place.together, "VM")} to stay with`,
     place.apart > 0 && `has ${plural(place.apart, "VM")} to stay away from`
   ].filter(Boolean);
-  const other = place.denied ? /* @__PURE__ */ jsx124(Badge, { tone: "warn", children: "Excluded" }) : /* @__PURE__ */ jsx124(Badge, { children: best ? "Next choice" : "Possible" });
-  return /* @__PURE__ */ jsxs112("div", { class: "row wrap", children: [
-    place.here ? /* @__PURE__ */ jsx124(Badge, { tone: "ok", children: "Current node" }) : other,
-    /* @__PURE__ */ jsx124("span", { class: "muted", children: /* @__PURE__ */ jsx124(Prose, { text: capitalize(notes.join("; ")) }) })
+  const other = place.denied ? /* @__PURE__ */ jsx125(Badge, { tone: "warn", children: "Excluded" }) : /* @__PURE__ */ jsx125(Badge, { children: best ? "Next choice" : "Possible" });
+  return /* @__PURE__ */ jsxs113("div", { class: "row wrap", children: [
+    place.here ? /* @__PURE__ */ jsx125(Badge, { tone: place.denied ? "warn" : "ok", children: "Current node" }) : other,
+    /* @__PURE__ */ jsx125("span", { class: "muted", children: /* @__PURE__ */ jsx125(Prose, { text: capitalize(notes.join("; ")) }) })
   ] });
 }
 function columns3(places) {
@@ -12685,11 +12748,11 @@ function columns3(places) {
       title: "Memory reserved",
       width: "26%",
       wideOnly: true,
-      cell: ({ memory_bytes: used, memory_total_bytes: all }) => /* @__PURE__ */ jsx124(MemoryMeter, { used, all })
+      cell: ({ memory_bytes: used, memory_total_bytes: all }) => /* @__PURE__ */ jsx125(MemoryMeter, { used, all })
     }
   ];
   return [
-    { title: "Node", cell: (place) => /* @__PURE__ */ jsx124(NodeLink, { node: place.node }) },
+    { title: "Node", cell: (place) => /* @__PURE__ */ jsx125(NodeLink, { node: place.node }) },
     { title: "Verdict", wrap: true, cell: (place) => verdict2(place, place === best) },
     ...places.some((place) => place.cpus_total > 0) ? load : []
   ];
@@ -12709,20 +12772,20 @@ function Outlook({ vm, why }) {
   const next = why.places.find((place) => !place.here && !place.denied)?.node;
   const ignoredBy = why.resource?.ignored_by;
   if (!why.ha)
-    return /* @__PURE__ */ jsx124(Notice, { tone: "neutral", children: "HA is off. If its node fails, the VM stays down until the node is back." });
-  if (ignoredBy) return /* @__PURE__ */ jsxs112(Notice, { tone: "warn", children: [
+    return /* @__PURE__ */ jsx125(Notice, { tone: "neutral", children: "HA is off. If its node fails, the VM stays down until the node is back." });
+  if (ignoredBy) return /* @__PURE__ */ jsxs113(Notice, { tone: "warn", children: [
     "HA ignores this VM, at the request of ",
     ignoredBy,
     "."
   ] });
   if (vm.phase !== "started") return null;
-  return next ? /* @__PURE__ */ jsxs112(Notice, { tone: "ok", children: [
+  return next ? /* @__PURE__ */ jsxs113(Notice, { tone: "ok", children: [
     "If ",
     vm.node,
     " fails, the best node for a restart is now ",
     next,
     "."
-  ] }) : /* @__PURE__ */ jsxs112(Notice, { tone: "warn", children: [
+  ] }) : /* @__PURE__ */ jsxs113(Notice, { tone: "warn", children: [
     "If ",
     vm.node,
     " fails, no other node can take this VM."
@@ -12731,25 +12794,25 @@ function Outlook({ vm, why }) {
 function Placement({ vm }) {
   const stored2 = useDocument2(vm.name).data;
   const settings = stored2?.value ? [editHa({ vm, spec: stored2.value, revision: stored2.revision }, "Settings")] : [];
-  return /* @__PURE__ */ jsx124(Loaded, { from: useResource(url`/vms/${vm.name}/explain`, { everyMs: 1e4 }), children: (why) => /* @__PURE__ */ jsxs112(Fragment90, { children: [
-    /* @__PURE__ */ jsx124(Outlook, { vm, why }),
-    /* @__PURE__ */ jsx124(Card, { title: "Where it can run", description: "The best nodes come first.", flush: true, children: /* @__PURE__ */ jsx124(Table, { label: "Nodes", rows: why.places, columns: columns3(why.places), rowKey: (place) => place.node }) }),
-    /* @__PURE__ */ jsxs112("div", { class: "split", children: [
-      /* @__PURE__ */ jsx124(Card, { title: "What happened, and why", flush: true, children: /* @__PURE__ */ jsx124(EventList, { events: why.events }) }),
-      /* @__PURE__ */ jsxs112(
+  return /* @__PURE__ */ jsx125(Loaded, { from: useResource(url`/vms/${vm.name}/explain`, { everyMs: 1e4 }), children: (why) => /* @__PURE__ */ jsxs113(Fragment90, { children: [
+    /* @__PURE__ */ jsx125(Outlook, { vm, why }),
+    /* @__PURE__ */ jsx125(Card, { title: "Where it can run", description: "The best nodes come first.", flush: true, children: /* @__PURE__ */ jsx125(Table, { label: "Nodes", rows: why.places, columns: columns3(why.places), rowKey: (place) => place.node }) }),
+    /* @__PURE__ */ jsxs113("div", { class: "split", children: [
+      /* @__PURE__ */ jsx125(Card, { title: "What happened, and why", flush: true, children: /* @__PURE__ */ jsx125(EventList, { events: why.events }) }),
+      /* @__PURE__ */ jsxs113(
         Card,
         {
           title: "Placement",
-          actions: /* @__PURE__ */ jsx124(ActionBar, { actions: [...settings, attention(vm, !!why.resource?.ignored_by)] }),
+          actions: /* @__PURE__ */ jsx125(ActionBar, { actions: [...settings, attention(vm, !!why.resource?.ignored_by)] }),
           children: [
-            /* @__PURE__ */ jsx124(
+            /* @__PURE__ */ jsx125(
               Facts,
               {
                 items: [
                   ["Should be", capitalize(why.resource?.requested ?? "")],
-                  ["Reason", why.resource?.reason && /* @__PURE__ */ jsx124(Prose, { text: why.resource.reason })],
+                  ["Reason", why.resource?.reason && /* @__PURE__ */ jsx125(Prose, { text: why.resource.reason })],
                   ["Mobility", MOBILITY[why.mobility] ?? why.mobility],
-                  ["Rules", why.rules.length > 0 ? /* @__PURE__ */ jsx124(Lines, { lines: why.rules }) : "None"],
+                  ["Rules", why.rules.length > 0 ? /* @__PURE__ */ jsx125(Lines, { lines: why.rules }) : "None"],
                   ["Returns to", why.home],
                   ["Priority", why.ha && why.priority],
                   ["Starts after", why.after.join(", ")],
@@ -12758,11 +12821,11 @@ function Placement({ vm }) {
                     why.ha && `${why.max_restarts} here, then on ${plural(why.max_relocations, "other node")}`
                   ],
                   ["Failed starts", why.start_failures > 0 && why.start_failures],
-                  ["Next try", why.retry_at_unix_ms && /* @__PURE__ */ jsx124(Time, { unixMs: why.retry_at_unix_ms })]
+                  ["Next try", why.retry_at_unix_ms && /* @__PURE__ */ jsx125(Time, { unixMs: why.retry_at_unix_ms })]
                 ]
               }
             ),
-            /* @__PURE__ */ jsx124(Command, { text: clusterctl("ha", "explain", vm.name) })
+            /* @__PURE__ */ jsx125(Command, { text: clusterctl("ha", "explain", vm.name) })
           ]
         }
       )
@@ -12772,7 +12835,7 @@ function Placement({ vm }) {
 
 // src/screens/vms/snapshots.tsx
 import { Camera, Clock, Trash2 as Trash221, Undo2 as Undo26 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment91, jsx as jsx125, jsxs as jsxs113 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment91, jsx as jsx126, jsxs as jsxs114 } from "./lib-preact-3d10af82.js";
 var take = (vm) => action({
   label: "Take snapshot",
   title: `Take a snapshot of ${vm.name}`,
@@ -12780,10 +12843,10 @@ var take = (vm) => action({
   needs: "Vms.CreateSnapshot",
   vm,
   initial: { snapshot: "", description: "", memory: false },
-  form: (form) => /* @__PURE__ */ jsxs113(Fragment91, { children: [
-    /* @__PURE__ */ jsx125(TextField, { label: "Name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("snapshot") }),
-    /* @__PURE__ */ jsx125(TextField, { label: "Description", rows: 2, ...form.bind("description") }),
-    vm.phase === "started" && /* @__PURE__ */ jsx125(
+  form: (form) => /* @__PURE__ */ jsxs114(Fragment91, { children: [
+    /* @__PURE__ */ jsx126(TextField, { label: "Name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("snapshot") }),
+    /* @__PURE__ */ jsx126(TextField, { label: "Description", rows: 2, ...form.bind("description") }),
+    vm.phase === "started" && /* @__PURE__ */ jsx126(
       CheckField,
       {
         label: "Include memory",
@@ -12812,13 +12875,13 @@ function schedule(subject) {
       keep_weekly: stored2?.keep_weekly ?? NaN,
       keep_monthly: stored2?.keep_monthly ?? NaN
     },
-    form: (form) => /* @__PURE__ */ jsxs113(Fragment91, { children: [
-      /* @__PURE__ */ jsx125(TextField, { label: "When", hint: "Such as hourly or 02:30. Empty: never.", ...form.bind("schedule") }),
-      /* @__PURE__ */ jsx125(TextField, { label: "Time zone", placeholder: "UTC", ...form.bind("timezone") }),
-      /* @__PURE__ */ jsx125(NumberField, { label: "Keep newest", min: 1, max: 64, placeholder: "7", ...form.bind("keep") }),
-      /* @__PURE__ */ jsx125(NumberField, { label: "Keep daily", min: 0, max: 64, placeholder: "0", ...form.bind("keep_daily") }),
-      /* @__PURE__ */ jsx125(NumberField, { label: "Keep weekly", min: 0, max: 64, placeholder: "0", ...form.bind("keep_weekly") }),
-      /* @__PURE__ */ jsx125(NumberField, { label: "Keep monthly", min: 0, max: 64, placeholder: "0", ...form.bind("keep_monthly") })
+    form: (form) => /* @__PURE__ */ jsxs114(Fragment91, { children: [
+      /* @__PURE__ */ jsx126(TextField, { label: "When", hint: "Such as hourly or 02:30. Empty: never.", ...form.bind("schedule") }),
+      /* @__PURE__ */ jsx126(TextField, { label: "Time zone", placeholder: "UTC", ...form.bind("timezone") }),
+      /* @__PURE__ */ jsx126(NumberField, { label: "Keep newest", min: 1, max: 64, placeholder: "7", ...form.bind("keep") }),
+      /* @__PURE__ */ jsx126(NumberField, { label: "Keep daily", min: 0, max: 64, placeholder: "0", ...form.bind("keep_daily") }),
+      /* @__PURE__ */ jsx126(NumberField, { label: "Keep weekly", min: 0, max: 64, placeholder: "0", ...form.bind("keep_weekly") }),
+      /* @__PURE__ */ jsx126(NumberField, { label: "Keep monthly", min: 0, max: 64, placeholder: "0", ...form.bind("keep_monthly") })
     ] }),
     edits: (values) => {
       if (!values.schedule) return { snapshots: void 0 };
@@ -12837,10 +12900,10 @@ function restore2(vm, { name, complete, unattributed, restores, leaves, memory_b
     when: complete && !unattributed,
     confirm: `Everything that was written to the disks since ${dateTime(taken_unix_ms)} is lost.`,
     initial: { hardware: true, memory: true },
-    form: (form) => /* @__PURE__ */ jsxs113(Fragment91, { children: [
-      restores.length > 0 && /* @__PURE__ */ jsx125(CheckField, { label: "Restore the hardware settings", hint: restores.join(", "), ...form.bind("hardware") }),
-      memory_bytes > 0 && form.values.hardware && /* @__PURE__ */ jsx125(CheckField, { label: "Resume from the saved memory at the next start", ...form.bind("memory") }),
-      /* @__PURE__ */ jsxs113(Notice, { children: [
+    form: (form) => /* @__PURE__ */ jsxs114(Fragment91, { children: [
+      restores.length > 0 && /* @__PURE__ */ jsx126(CheckField, { label: "Restore the hardware settings", hint: restores.join(", "), ...form.bind("hardware") }),
+      memory_bytes > 0 && form.values.hardware && /* @__PURE__ */ jsx126(CheckField, { label: "Resume from the saved memory at the next start", ...form.bind("memory") }),
+      /* @__PURE__ */ jsxs114(Notice, { children: [
         "Attached disks and networks, tags, grants, firewall rules, cloud-init data and HA settings do not change.",
         leaves.length > 0 && ` These settings will still differ from the snapshot: ${leaves.join(", ")}.`
       ] })
@@ -12864,7 +12927,7 @@ var discard2 = (vm, { name }) => action({
   run: () => api.delete(url`/vms/${vm.name}/snapshots/${name}`)
 });
 function contents({ complete, running, frozen, memory_bytes }) {
-  if (!complete) return /* @__PURE__ */ jsx125(Badge, { tone: "warn", children: "Incomplete" });
+  if (!complete) return /* @__PURE__ */ jsx126(Badge, { tone: "warn", children: "Incomplete" });
   if (memory_bytes > 0) return "Disks and memory";
   return !running ? "Disks of the stopped VM" : frozen ? "Disks, flushed by the guest" : "Disks, as after a power cut";
 }
@@ -12885,14 +12948,14 @@ var columns4 = (vm) => [
   {
     title: "Snapshot",
     wrap: true,
-    cell: (it) => /* @__PURE__ */ jsxs113(Fragment91, { children: [
-      /* @__PURE__ */ jsxs113("div", { class: "name", title: it.parent && `Descends from ${it.parent}`, children: [
-        /* @__PURE__ */ jsx125("span", { class: "mono muted vm-notes", "aria-hidden": "true", children: it.lines }),
+    cell: (it) => /* @__PURE__ */ jsxs114(Fragment91, { children: [
+      /* @__PURE__ */ jsxs114("div", { class: "name", title: it.parent && `Descends from ${it.parent}`, children: [
+        /* @__PURE__ */ jsx126("span", { class: "mono muted vm-notes", "aria-hidden": "true", children: it.lines }),
         it.name,
         " ",
-        it.unattributed ? /* @__PURE__ */ jsx125(Badge, { tone: "warn", children: "Unattributed" }) : it.current && /* @__PURE__ */ jsx125(Badge, { children: "Current" })
+        it.unattributed ? /* @__PURE__ */ jsx126(Badge, { tone: "warn", children: "Unattributed" }) : it.current && /* @__PURE__ */ jsx126(Badge, { children: "Current" })
       ] }),
-      /* @__PURE__ */ jsx125("div", { class: "muted vm-notes", children: it.description })
+      /* @__PURE__ */ jsx126("div", { class: "muted vm-notes", children: it.description })
     ] })
   },
   { title: "Contents", wideOnly: true, cell: contents },
@@ -12903,13 +12966,13 @@ var columns4 = (vm) => [
     cell: (it) => bytes(it.memory_bytes + sum(it.disks, (disk) => disk.size_bytes))
   },
   { title: "By", wideOnly: true, cell: (it) => it.by },
-  { title: "Taken", cell: (it) => /* @__PURE__ */ jsx125(Time, { unixMs: it.taken_unix_ms }) },
+  { title: "Taken", cell: (it) => /* @__PURE__ */ jsx126(Time, { unixMs: it.taken_unix_ms }) },
   {
     title: "Actions",
     hideTitle: true,
     right: true,
     width: "56px",
-    cell: (it) => /* @__PURE__ */ jsx125(ActionMenu, { label: `Actions for ${it.name}`, actions: [restore2(vm, it), discard2(vm, it)] })
+    cell: (it) => /* @__PURE__ */ jsx126(ActionMenu, { label: `Actions for ${it.name}`, actions: [restore2(vm, it), discard2(vm, it)] })
   }
 ];
 function Snapshots({ vm }) {
@@ -12918,21 +12981,21 @@ function Snapshots({ vm }) {
     spec?.snapshots && `Scheduled: ${spec.snapshots.schedule}.`,
     !isStopped(vm) && "To restore a snapshot, shut the VM down first."
   ];
-  return /* @__PURE__ */ jsx125(
+  return /* @__PURE__ */ jsx126(
     Card,
     {
       title: "Snapshots",
       description: notes.filter(Boolean).join(" "),
-      actions: /* @__PURE__ */ jsx125(ActionBar, { actions: [take(vm), ...spec ? [schedule({ vm, spec, revision })] : []] }),
+      actions: /* @__PURE__ */ jsx126(ActionBar, { actions: [take(vm), ...spec ? [schedule({ vm, spec, revision })] : []] }),
       flush: true,
-      children: /* @__PURE__ */ jsx125(Loaded, { from: useResource(url`/vms/${vm.name}/snapshots`), children: ({ snapshots }) => /* @__PURE__ */ jsx125(
+      children: /* @__PURE__ */ jsx126(Loaded, { from: useResource(url`/vms/${vm.name}/snapshots`), children: ({ snapshots }) => /* @__PURE__ */ jsx126(
         Table,
         {
           label: "Snapshots",
           rows: tree(snapshots),
           columns: columns4(vm),
           rowKey: (it) => it.name,
-          empty: /* @__PURE__ */ jsx125(Empty, { icon: Camera, title: "No snapshots", children: "A snapshot keeps the VM's disks and hardware settings, so that you can go back after a risky change." })
+          empty: /* @__PURE__ */ jsx126(Empty, { icon: Camera, title: "No snapshots", children: "A snapshot keeps the VM's disks and hardware settings, so that you can go back after a risky change." })
         }
       ) })
     }
@@ -12944,7 +13007,7 @@ import { Cpu as Cpu3, HardDrive as HardDrive5, MemoryStick as MemoryStick3, Netw
 
 // src/screens/vms/container/card.tsx
 import { ArrowUpCircle, Undo2 as Undo27 } from "./lib-lucide-04e4c0bf.js";
-import { Fragment as Fragment92, jsx as jsx126, jsxs as jsxs114 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment92, jsx as jsx127, jsxs as jsxs115 } from "./lib-preact-3d10af82.js";
 var TONES6 = {
   running: "ok",
   healthy: "ok",
@@ -12953,9 +13016,9 @@ var TONES6 = {
 };
 var RESTARTS = "A running container is shut down and started again.";
 var request = (vm, body) => api.post(url`/containers/${vm.name}/update`, body);
-var outcome = ({ image, changed, warnings }) => /* @__PURE__ */ jsxs114(Fragment92, { children: [
-  /* @__PURE__ */ jsx126(Notice, { tone: "ok", children: /* @__PURE__ */ jsx126("p", { class: "vm-notes", children: `The container ${changed ? "now" : "already"} has ${image}` }) }),
-  warnings.map((warning) => /* @__PURE__ */ jsx126(Notice, { tone: "warn", children: warning }, warning))
+var outcome = ({ image, changed, warnings }) => /* @__PURE__ */ jsxs115(Fragment92, { children: [
+  /* @__PURE__ */ jsx127(Notice, { tone: "ok", children: /* @__PURE__ */ jsx127("p", { class: "vm-notes", children: `The container ${changed ? "now" : "already"} has ${image}` }) }),
+  warnings.map((warning) => /* @__PURE__ */ jsx127(Notice, { tone: "warn", children: warning }, warning))
 ] });
 var update = (vm, { kind }) => action({
   label: "Update",
@@ -12966,7 +13029,7 @@ var update = (vm, { kind }) => action({
   when: kind === "application" && !vm.template,
   description: `The volumes are kept. Files outside them stay on the previous root disk. ${RESTARTS}`,
   initial: { oci: "" },
-  form: (form) => /* @__PURE__ */ jsx126(TextField, { label: "New image", mono: true, placeholder: "The same tag, pulled again", ...form.bind("oci") }),
+  form: (form) => /* @__PURE__ */ jsx127(TextField, { label: "New image", mono: true, placeholder: "The same tag, pulled again", ...form.bind("oci") }),
   command: ({ oci }) => clusterctl("container", "update", vm.name, option("--oci", oci.trim())),
   run: ({ oci }) => request(vm, { oci: oci.trim() }),
   result: outcome
@@ -12978,17 +13041,17 @@ var rollBack3 = (vm, { previous_image }) => action({
   needs: "ContainerImages.Update",
   vm,
   when: !!previous_image && !vm.template,
-  description: /* @__PURE__ */ jsx126("p", { class: "vm-notes", children: `Returns to ${previous_image}. Changes to the volumes are not undone. ${RESTARTS}` }),
+  description: /* @__PURE__ */ jsx127("p", { class: "vm-notes", children: `Returns to ${previous_image}. Changes to the volumes are not undone. ${RESTARTS}` }),
   command: () => clusterctl("container", "update", vm.name, "--rollback"),
   run: () => request(vm, { rollback: true }),
   result: outcome
 });
-var status = (state) => state && /* @__PURE__ */ jsx126(Status, { state, tone: TONES6[state] });
-var text = (value) => value && /* @__PURE__ */ jsx126("span", { class: "vm-notes", children: value });
+var status = (state) => state && /* @__PURE__ */ jsx127(Status, { state, tone: TONES6[state] });
+var text = (value) => value && /* @__PURE__ */ jsx127("span", { class: "vm-notes", children: value });
 function ContainerCard({ vm }) {
   const resource = useResource(url`/containers/${vm.name}`, { everyMs: USAGE_MS });
   const { data } = resource;
-  return /* @__PURE__ */ jsx126(Card, { title: "Container", actions: data && /* @__PURE__ */ jsx126(ActionBar, { actions: [update(vm, data), rollBack3(vm, data)] }), children: /* @__PURE__ */ jsx126(Loaded, { from: resource, children: (it) => /* @__PURE__ */ jsx126(
+  return /* @__PURE__ */ jsx127(Card, { title: "Container", actions: data && /* @__PURE__ */ jsx127(ActionBar, { actions: [update(vm, data), rollBack3(vm, data)] }), children: /* @__PURE__ */ jsx127(Loaded, { from: resource, children: (it) => /* @__PURE__ */ jsx127(
     Facts,
     {
       items: [
@@ -13008,19 +13071,19 @@ function ContainerCard({ vm }) {
 }
 
 // src/screens/vms/summary.tsx
-import { Fragment as Fragment93, jsx as jsx127, jsxs as jsxs115 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment93, jsx as jsx128, jsxs as jsxs116 } from "./lib-preact-3d10af82.js";
 function Current({ vm: { usage, cpus, memory_bytes } }) {
   if (!usage) return null;
-  return /* @__PURE__ */ jsxs115("div", { class: "grid small", children: [
-    /* @__PURE__ */ jsx127(Stat, { label: "CPU", icon: Cpu3, value: percent(usage.cpu_milli, 1e3 * cpus), unit: `of ${plural(cpus, "vCPU")}`, children: /* @__PURE__ */ jsx127(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" }) }),
-    /* @__PURE__ */ jsx127(Stat, { label: "Memory", icon: MemoryStick3, value: bytes(usage.memory_used_bytes), unit: `of ${bytes(memory_bytes)}`, children: /* @__PURE__ */ jsx127(Meter, { label: "Memory", value: usage.memory_used_bytes, max: memory_bytes, text: "" }) }),
-    /* @__PURE__ */ jsx127(Stat, { label: "Disk", icon: HardDrive5, value: rate(usage.disk_read_bytes_s + usage.disk_written_bytes_s), children: /* @__PURE__ */ jsxs115("span", { class: "hint", children: [
+  return /* @__PURE__ */ jsxs116("div", { class: "grid small", children: [
+    /* @__PURE__ */ jsx128(Stat, { label: "CPU", icon: Cpu3, value: percent(usage.cpu_milli, 1e3 * cpus), unit: `of ${plural(cpus, "vCPU")}`, children: /* @__PURE__ */ jsx128(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" }) }),
+    /* @__PURE__ */ jsx128(Stat, { label: "Memory", icon: MemoryStick3, value: bytes(usage.memory_used_bytes), unit: `of ${bytes(memory_bytes)}`, children: /* @__PURE__ */ jsx128(Meter, { label: "Memory", value: usage.memory_used_bytes, max: memory_bytes, text: "" }) }),
+    /* @__PURE__ */ jsx128(Stat, { label: "Disk", icon: HardDrive5, value: rate(usage.disk_read_bytes_s + usage.disk_written_bytes_s), children: /* @__PURE__ */ jsxs116("span", { class: "hint", children: [
       bytes(usage.disk_read_bytes),
       " read, ",
       bytes(usage.disk_written_bytes),
       " written"
     ] }) }),
-    /* @__PURE__ */ jsx127(Stat, { label: "Network", icon: Network3, value: rate(usage.network_received_bytes_s + usage.network_sent_bytes_s), children: /* @__PURE__ */ jsxs115("span", { class: "hint", children: [
+    /* @__PURE__ */ jsx128(Stat, { label: "Network", icon: Network3, value: rate(usage.network_received_bytes_s + usage.network_sent_bytes_s), children: /* @__PURE__ */ jsxs116("span", { class: "hint", children: [
       bytes(usage.network_received_bytes),
       " in, ",
       bytes(usage.network_sent_bytes),
@@ -13035,28 +13098,36 @@ function agentOf({ guest_agent: agent }) {
 }
 var addressesOf2 = ({ nics, guest_agent: agent }) => [.../* @__PURE__ */ new Set([...nics.flatMap(({ ip, ip6 }) => [ip, ip6]), ...agent?.addresses ?? []])].filter(Boolean);
 function Summary2({ vm }) {
-  const tags = vm.tags.map((tag) => /* @__PURE__ */ jsx127("a", { class: "tag", href: url`/vms?tag=${tag}`, children: tag }, tag));
-  const events2 = /* @__PURE__ */ jsx127(Card, { title: "Recent events", flush: true, children: /* @__PURE__ */ jsx127(EventList, { events: vm.events.slice(-6) }) });
-  return /* @__PURE__ */ jsxs115(Fragment93, { children: [
-    /* @__PURE__ */ jsx127(Current, { vm }),
-    /* @__PURE__ */ jsxs115("div", { class: "split", children: [
-      /* @__PURE__ */ jsxs115("div", { class: "stack", children: [
-        vm.description && /* @__PURE__ */ jsx127(Card, { title: "Notes", children: /* @__PURE__ */ jsx127("p", { class: "vm-notes", children: vm.description }) }),
-        vm.template ? /* @__PURE__ */ jsx127(Card, { title: "Template", children: /* @__PURE__ */ jsx127("p", { class: "muted", children: "A template never runs. Each clone of it is a new VM with its own copy of the disks." }) }) : /* @__PURE__ */ jsx127(UsageGraphs, { path: url`/vms/${vm.name}/usage`, cpus: vm.cpus, memoryBytes: vm.memory_bytes }),
+  const tags = vm.tags.map((tag) => /* @__PURE__ */ jsx128("a", { class: "tag", href: url`/vms?tag=${tag}`, children: tag }, tag));
+  const events2 = /* @__PURE__ */ jsx128(Card, { title: "Recent events", flush: true, children: /* @__PURE__ */ jsx128(EventList, { events: vm.events.slice(-6) }) });
+  return /* @__PURE__ */ jsxs116(Fragment93, { children: [
+    /* @__PURE__ */ jsx128(Current, { vm }),
+    /* @__PURE__ */ jsxs116("div", { class: "split", children: [
+      /* @__PURE__ */ jsxs116("div", { class: "stack", children: [
+        vm.description && /* @__PURE__ */ jsx128(Card, { title: "Notes", children: /* @__PURE__ */ jsx128("p", { class: "vm-notes", children: vm.description }) }),
+        vm.template ? /* @__PURE__ */ jsx128(Card, { title: "Template", children: /* @__PURE__ */ jsx128("p", { class: "muted", children: "A template never runs. Each clone of it is a new VM with its own copy of the disks." }) }) : /* @__PURE__ */ jsx128(
+          UsageGraphs,
+          {
+            path: url`/vms/${vm.name}/usage`,
+            cpus: vm.cpus,
+            memoryBytes: vm.memory_bytes,
+            live: !!vm.usage
+          }
+        ),
         !vm.usage && events2
       ] }),
-      /* @__PURE__ */ jsxs115("div", { class: "stack", children: [
-        vm.container && /* @__PURE__ */ jsx127(ContainerCard, { vm }),
-        /* @__PURE__ */ jsx127(Card, { title: "Details", children: /* @__PURE__ */ jsx127(
+      /* @__PURE__ */ jsxs116("div", { class: "stack", children: [
+        vm.container && /* @__PURE__ */ jsx128(ContainerCard, { vm }),
+        /* @__PURE__ */ jsx128(Card, { title: "Details", children: /* @__PURE__ */ jsx128(
           Facts,
           {
             items: [
-              ["Node", vm.node && /* @__PURE__ */ jsx127(NodeLink, { node: vm.node })],
-              ["Status", vm.message && /* @__PURE__ */ jsx127(Prose, { text: vm.message })],
+              ["Node", vm.node && /* @__PURE__ */ jsx128(NodeLink, { node: vm.node })],
+              ["Status", vm.message && /* @__PURE__ */ jsx128(Prose, { text: vm.message })],
               ["Uptime", vm.usage && duration(1e3 * Math.max(1, vm.usage.uptime_s))],
               ["Size", `${plural(vm.cpus, "vCPU")}, ${bytes(vm.memory_bytes)}`],
               ["ID", vm.vmid],
-              ["Tags", tags.length > 0 && /* @__PURE__ */ jsx127("span", { class: "row wrap", children: tags })],
+              ["Tags", tags.length > 0 && /* @__PURE__ */ jsx128("span", { class: "row wrap", children: tags })],
               ["HA", vm.ha ? "Restarts on another node if its node fails" : "Off"],
               ["Guest agent", !vm.container && agentOf(vm)],
               ["Addresses", addressesOf2(vm).join(", ")],
@@ -13071,21 +13142,21 @@ function Summary2({ vm }) {
 }
 
 // src/screens/vms/page.tsx
-import { Fragment as Fragment94, jsx as jsx128, jsxs as jsxs116 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment94, jsx as jsx129, jsxs as jsxs117 } from "./lib-preact-3d10af82.js";
 var tasksOf = (vm, tasks = []) => tasks.filter((task) => /^(vm\.|backup\.(create|restore|verify)$)/.test(task.kind) && task.subject === vm.name);
 function Tasks({ vm }) {
-  return /* @__PURE__ */ jsx128(Card, { flush: true, children: /* @__PURE__ */ jsx128(Loaded, { from: useTasks(1e3), children: ({ tasks }) => tasksOf(vm, tasks).length > 0 ? /* @__PURE__ */ jsx128(TaskTable, { tasks: tasksOf(vm, tasks) }) : /* @__PURE__ */ jsx128(Empty, { icon: ListChecks3, title: "No recent tasks", children: "Starts, migrations and snapshots of this VM appear here with their logs." }) }) });
+  return /* @__PURE__ */ jsx129(Card, { flush: true, children: /* @__PURE__ */ jsx129(Loaded, { from: useTasks(1e3), children: ({ tasks }) => tasksOf(vm, tasks).length > 0 ? /* @__PURE__ */ jsx129(TaskTable, { tasks: tasksOf(vm, tasks) }) : /* @__PURE__ */ jsx129(Empty, { icon: ListChecks3, title: "No recent tasks", children: "Starts, migrations and snapshots of this VM appear here with their logs." }) }) });
 }
 function RunningTask({ id }) {
   const task = useResource(url`/tasks/${id}`, { everyMs: 1e3 }).data;
   if (task?.state !== "running" || !task.progress?.total) return null;
-  return /* @__PURE__ */ jsxs116(Notice, { title: taskTitle(task), children: [
-    /* @__PURE__ */ jsxs116("p", { children: [
+  return /* @__PURE__ */ jsxs117(Notice, { title: taskTitle(task), children: [
+    /* @__PURE__ */ jsxs117("p", { children: [
       capitalize(task.progress.text),
       " \xB7 ",
-      /* @__PURE__ */ jsx128("a", { href: url`/tasks/${id}`, children: "View task" })
+      /* @__PURE__ */ jsx129("a", { href: url`/tasks/${id}`, children: "View task" })
     ] }),
-    /* @__PURE__ */ jsx128(Progress, { label: taskTitle(task), done: task.progress.done, total: task.progress.total })
+    /* @__PURE__ */ jsx129(Progress, { label: taskTitle(task), done: task.progress.done, total: task.progress.total })
   ] });
 }
 var TABS4 = [
@@ -13095,11 +13166,11 @@ var TABS4 = [
   { id: "logs", label: "Logs", Content: LogsTab },
   { id: "console", label: "Console", Content: ConsoleTab },
   { id: "hardware", label: "Hardware", Content: Hardware },
-  { id: "firewall", label: "Firewall", Content: ({ vm }) => /* @__PURE__ */ jsx128(FirewallTab, { id: `vm/${vm.name}`, vm }) },
+  { id: "firewall", label: "Firewall", Content: ({ vm }) => /* @__PURE__ */ jsx129(FirewallTab, { id: `vm/${vm.name}`, vm }) },
   { id: "snapshots", label: "Snapshots", Content: Snapshots },
   { id: "backups", label: "Backups", Content: VmBackups },
   { id: "ha", label: "High availability", Content: Placement },
-  { id: "history", label: "History", Content: ({ vm }) => /* @__PURE__ */ jsx128(Changes, { path: documentPath(vm.name), exact: true, vm }) },
+  { id: "history", label: "History", Content: ({ vm }) => /* @__PURE__ */ jsx129(Changes, { path: documentPath(vm.name), exact: true, vm }) },
   { id: "document", label: "Document", Content: DocumentTab },
   { id: "tasks", label: "Tasks", Content: Tasks }
 ];
@@ -13108,55 +13179,58 @@ function hasTab(vm, id) {
   const need = OF_CONTAINERS[id];
   return !need || vm.container && !vm.template && can(need, vm);
 }
-function Body2({ vm, name, tab }) {
+function Body2({ vm, node, name, tab }) {
   const running = tasksOf(vm, useTasks().data?.tasks).filter((task) => task.state === "running");
   const all = TABS4.filter(({ id }) => hasTab(vm, id));
   const Content2 = all.find(({ id }) => id === tab)?.Content;
   const tabs = all.filter(({ id }) => id === "display" ? showsDisplay(vm) : !vm.template || !["console", "ha"].includes(id)).filter(({ id }) => id !== "backups" || can("Backups.List", vm));
   const tone = toneOf(vm.phase);
-  return /* @__PURE__ */ jsxs116(Fragment94, { children: [
-    /* @__PURE__ */ jsx128(Tabs, { current: tab, tabs: tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) })) }),
-    vm.isolated && /* @__PURE__ */ jsx128(Notice, { tone: "warn", children: "Paused because its node lost contact with the cluster. It resumes by itself, unless it has failed over." }),
-    vm.guest_crash && /* @__PURE__ */ jsxs116(Notice, { tone: "danger", children: [
+  return /* @__PURE__ */ jsxs117(Fragment94, { children: [
+    /* @__PURE__ */ jsx129(Tabs, { current: tab, tabs: tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) })) }),
+    /* @__PURE__ */ jsx129(OutageNotice, { node, vms: [vm] }),
+    vm.isolated && /* @__PURE__ */ jsx129(Notice, { tone: "warn", children: "Paused because its node lost contact with the cluster. It resumes by itself, unless it has failed over." }),
+    vm.guest_crash && /* @__PURE__ */ jsxs117(Notice, { tone: "danger", children: [
       "The guest crashed and has not rebooted: ",
       vm.guest_crash
     ] }),
-    vm.pause_reason && !vm.isolated && /* @__PURE__ */ jsx128(Notice, { tone: "warn", children: `Paused until there is space: ${vm.pause_reason}` }),
-    vm.message && !["stopped", "started", "starting", "stopping", "migrating"].includes(vm.phase) && /* @__PURE__ */ jsx128(Notice, { tone: tone === "danger" ? tone : "warn", children: vm.message }),
-    running.map(({ task_id }) => /* @__PURE__ */ jsx128(RunningTask, { id: task_id }, task_id)),
-    ["hardware", "document"].includes(tab) && /* @__PURE__ */ jsx128(PendingChanges, { vm }),
-    Content2 ? /* @__PURE__ */ jsx128(Content2, { vm }, tab) : /* @__PURE__ */ jsx128(Empty, { icon: Compass2, title: "A VM has no such page" })
+    vm.pause_reason && !vm.isolated && /* @__PURE__ */ jsx129(Notice, { tone: "warn", children: `Paused until there is space: ${vm.pause_reason}` }),
+    vm.message && !["stopped", "started", "starting", "stopping", "migrating"].includes(vm.phase) && /* @__PURE__ */ jsx129(Notice, { tone: tone === "danger" ? tone : "warn", children: vm.message }),
+    running.map(({ task_id }) => /* @__PURE__ */ jsx129(RunningTask, { id: task_id }, task_id)),
+    ["hardware", "document"].includes(tab) && /* @__PURE__ */ jsx129(PendingChanges, { vm }),
+    Content2 ? /* @__PURE__ */ jsx129(Content2, { vm }, tab) : /* @__PURE__ */ jsx129(Empty, { icon: Compass2, title: "A VM has no such page" })
   ] });
 }
 function VmPage({ name, tab }) {
   const resource = useVm(name);
   const vm = resource.data;
-  return /* @__PURE__ */ jsxs116(Fragment94, { children: [
-    /* @__PURE__ */ jsx128(
+  const nodePath = vm?.node && !vm.usage && can("Nodes.Show") && url`/nodes/${vm.node}`;
+  const node = useResource(nodePath, { everyMs: USAGE_MS }).data;
+  return /* @__PURE__ */ jsxs117(Fragment94, { children: [
+    /* @__PURE__ */ jsx129(
       PageHeader,
       {
         title: vm?.name ?? name,
         back: { label: "Virtual machines", href: "/vms" },
-        badges: vm && /* @__PURE__ */ jsxs116(Fragment94, { children: [
-          /* @__PURE__ */ jsx128(VmStatus, { vm }),
-          vm.container && /* @__PURE__ */ jsx128(Badge, { children: "Container" }),
-          vm.ha && /* @__PURE__ */ jsx128(Badge, { children: "HA" }),
-          vm.protected && /* @__PURE__ */ jsx128(Badge, { title: "It cannot be deleted", children: "Protected" }),
-          vm.pending.length > 0 && /* @__PURE__ */ jsx128(Badge, { tone: "warn", children: "Changes pending" }),
-          vm.node && /* @__PURE__ */ jsxs116("span", { class: "muted", children: [
+        badges: vm && /* @__PURE__ */ jsxs117(Fragment94, { children: [
+          /* @__PURE__ */ jsx129(VmStatus, { vm: { ...vm, unconfirmed: node && isDown(node) && isActive(vm) } }),
+          vm.container && /* @__PURE__ */ jsx129(Badge, { children: "Container" }),
+          vm.ha && /* @__PURE__ */ jsx129(Badge, { children: "HA" }),
+          vm.protected && /* @__PURE__ */ jsx129(Badge, { title: "It cannot be deleted", children: "Protected" }),
+          vm.pending.length > 0 && /* @__PURE__ */ jsx129(Badge, { tone: "warn", children: "Changes pending" }),
+          vm.node && /* @__PURE__ */ jsxs117("span", { class: "muted", children: [
             "on ",
             vm.node
           ] })
         ] }),
-        children: vm && /* @__PURE__ */ jsx128(ActionBar, { actions: vmActions(vm), primary: vm.phase !== "started" || vm.paused })
+        children: vm && /* @__PURE__ */ jsx129(ActionBar, { actions: vmActions(vm), primary: vm.phase !== "started" || vm.paused })
       }
     ),
-    /* @__PURE__ */ jsx128(Loaded, { from: resource, children: (vm2) => /* @__PURE__ */ jsx128(Body2, { vm: vm2, name, tab }) })
+    /* @__PURE__ */ jsx129(Loaded, { from: resource, children: (vm2) => /* @__PURE__ */ jsx129(Body2, { vm: vm2, node, name, tab }) })
   ] });
 }
 
 // src/screens/vms/index.tsx
-import { jsx as jsx129 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx130 } from "./lib-preact-3d10af82.js";
 var mayList = () => can("Vms.Select");
 var openCreatePage = () => ({
   ...action({
@@ -13173,15 +13247,15 @@ var vms = {
   routes: [
     {
       path: "/vms",
-      render: () => /* @__PURE__ */ jsx129(VmList, {}),
+      render: () => /* @__PURE__ */ jsx130(VmList, {}),
       allowed: mayList,
       nav: { label: "Virtual machines", icon: Monitor5, section: "", order: 20 }
     },
-    { path: CREATE_PAGE, render: () => /* @__PURE__ */ jsx129(CreatePage, {}), allowed: () => can("Vms.Create", "any") },
-    { path: "/vms/:vm/console/window", render: ({ vm = "" }) => /* @__PURE__ */ jsx129(ConsoleWindow, { name: vm }), bare: true },
+    { path: CREATE_PAGE, render: () => /* @__PURE__ */ jsx130(CreatePage, {}), allowed: () => can("Vms.Create", "any") },
+    { path: "/vms/:vm/console/window", render: ({ vm = "" }) => /* @__PURE__ */ jsx130(ConsoleWindow, { name: vm }), bare: true },
     {
       path: "/vms/:vm/:tab?",
-      render: ({ vm = "", tab = "" }) => /* @__PURE__ */ jsx129(VmPage, { name: vm, tab }, vm),
+      render: ({ vm = "", tab = "" }) => /* @__PURE__ */ jsx130(VmPage, { name: vm, tab }, vm),
       allowed: mayList
     }
   ],
@@ -13189,24 +13263,24 @@ var vms = {
 };
 
 // src/screens/index.tsx
-import { jsx as jsx130 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx131 } from "./lib-preact-3d10af82.js";
 var general = {
   routes: [
     {
       path: "/",
-      render: () => /* @__PURE__ */ jsx130(Overview, {}),
+      render: () => /* @__PURE__ */ jsx131(Overview, {}),
       nav: { label: "Overview", icon: LayoutDashboard, section: "", order: 10 }
     },
     {
       path: "/tasks",
-      render: () => /* @__PURE__ */ jsx130(TaskList, {}),
+      render: () => /* @__PURE__ */ jsx131(TaskList, {}),
       allowed: () => can("Tasks.List"),
       nav: { label: "Tasks", icon: ListChecks4, section: "", order: 30 }
     },
-    { path: "/tasks/:id", render: ({ id = "" }) => /* @__PURE__ */ jsx130(TaskPage, { id }, id), allowed: () => can("Tasks.List") },
+    { path: "/tasks/:id", render: ({ id = "" }) => /* @__PURE__ */ jsx131(TaskPage, { id }, id), allowed: () => can("Tasks.List") },
     {
       path: "/guide",
-      render: () => /* @__PURE__ */ jsx130(GuidePage, {}),
+      render: () => /* @__PURE__ */ jsx131(GuidePage, {}),
       allowed: mayUseGuide,
       nav: { label: "Setup guide", icon: Compass3, section: "Administration", order: 55 }
     }
@@ -13224,7 +13298,7 @@ import { useEffect as useEffect24, useState as useState29 } from "./lib-preact-3
 
 // src/shell/sidebar.tsx
 import { ChevronsUpDown, LogOut, UserRound } from "./lib-lucide-04e4c0bf.js";
-import { jsx as jsx131, jsxs as jsxs117 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx132, jsxs as jsxs118 } from "./lib-preact-3d10af82.js";
 function leave2() {
   logOut().catch((error) => toast({ title: "Logging out failed", tone: "danger", body: messageOf(error) }));
 }
@@ -13232,7 +13306,7 @@ function Account() {
   const me = session.value;
   if (!me) return null;
   const name = me.full_name || me.user.replace(/@local$/, "");
-  return /* @__PURE__ */ jsxs117(
+  return /* @__PURE__ */ jsxs118(
     Menu,
     {
       label: "Account",
@@ -13244,13 +13318,13 @@ function Account() {
         { label: "Log out", icon: LogOut, onSelect: leave2 }
       ],
       children: [
-        /* @__PURE__ */ jsx131("span", { class: "visually-hidden", children: "Account:" }),
-        /* @__PURE__ */ jsx131("span", { class: "avatar", "aria-hidden": "true", children: Array.from(name)[0] }),
-        /* @__PURE__ */ jsxs117("span", { class: "grow truncate", children: [
+        /* @__PURE__ */ jsx132("span", { class: "visually-hidden", children: "Account:" }),
+        /* @__PURE__ */ jsx132("span", { class: "avatar", "aria-hidden": "true", children: Array.from(name)[0] }),
+        /* @__PURE__ */ jsxs118("span", { class: "grow truncate", children: [
           name,
-          /* @__PURE__ */ jsx131("small", { children: capitalize(me.role) || (me.grants.length > 0 ? "Granted VMs only" : "No role") })
+          /* @__PURE__ */ jsx132("small", { children: capitalize(me.role) || (me.grants.length > 0 ? "Granted VMs only" : "No role") })
         ] }),
-        /* @__PURE__ */ jsx131(ChevronsUpDown, {})
+        /* @__PURE__ */ jsx132(ChevronsUpDown, {})
       ]
     }
   );
@@ -13258,29 +13332,29 @@ function Account() {
 function Sidebar() {
   const entries2 = navigation();
   const isCurrent = (href) => currentPath.value === href || currentPath.value.startsWith(`${href}/`);
-  return /* @__PURE__ */ jsxs117("aside", { class: "sidebar", children: [
-    /* @__PURE__ */ jsxs117("a", { class: "brand", href: "/", children: [
-      /* @__PURE__ */ jsx131("img", { src: "/favicon.svg", alt: "", width: 32, height: 32 }),
-      /* @__PURE__ */ jsxs117("span", { class: "grow", children: [
-        /* @__PURE__ */ jsx131("strong", { children: "Holdfast" }),
-        /* @__PURE__ */ jsxs117("small", { class: "truncate", children: [
+  return /* @__PURE__ */ jsxs118("aside", { class: "sidebar", children: [
+    /* @__PURE__ */ jsxs118("a", { class: "brand", href: "/", children: [
+      /* @__PURE__ */ jsx132("img", { src: "/favicon.svg", alt: "", width: 32, height: 32 }),
+      /* @__PURE__ */ jsxs118("span", { class: "grow", children: [
+        /* @__PURE__ */ jsx132("strong", { children: "Holdfast" }),
+        /* @__PURE__ */ jsxs118("small", { class: "truncate", children: [
           session.value?.cluster,
           " \xB7 ",
           session.value?.node
         ] })
       ] })
     ] }),
-    /* @__PURE__ */ jsx131("nav", { "aria-label": "Main", children: SECTIONS.map((section) => {
+    /* @__PURE__ */ jsx132("nav", { "aria-label": "Main", children: SECTIONS.map((section) => {
       const links = entries2.filter((entry) => entry.section === section);
-      return links.length > 0 && /* @__PURE__ */ jsxs117("div", { children: [
-        section && /* @__PURE__ */ jsx131("div", { class: "nav-section", children: section }),
-        links.map(({ href, label, icon: Icon }) => /* @__PURE__ */ jsxs117("a", { class: "nav-link", href, "aria-current": isCurrent(href) ? "page" : void 0, children: [
-          /* @__PURE__ */ jsx131(Icon, {}),
+      return links.length > 0 && /* @__PURE__ */ jsxs118("div", { children: [
+        section && /* @__PURE__ */ jsx132("div", { class: "nav-section", children: section }),
+        links.map(({ href, label, icon: Icon }) => /* @__PURE__ */ jsxs118("a", { class: "nav-link", href, "aria-current": isCurrent(href) ? "page" : void 0, children: [
+          /* @__PURE__ */ jsx132(Icon, {}),
           label
         ] }, href))
       ] }, section);
     }) }),
-    /* @__PURE__ */ jsx131(Account, {})
+    /* @__PURE__ */ jsx132(Account, {})
   ] });
 }
 
@@ -13289,7 +13363,7 @@ import { ListChecks as ListChecks5, LoaderCircle as LoaderCircle3, Menu as MenuI
 
 // src/shell/help.tsx
 import { CircleQuestionMark } from "./lib-lucide-04e4c0bf.js";
-import { jsx as jsx132, jsxs as jsxs118 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx133, jsxs as jsxs119 } from "./lib-preact-3d10af82.js";
 var PAGES = [
   ["/vms/_new", "how-to/vms.html#create-a-vm"],
   ["/vms/:vm/display", "how-to/console.html"],
@@ -13333,14 +13407,14 @@ var PAGES = [
 ];
 function Help() {
   const page2 = PAGES.find(([pattern]) => match(pattern, currentPath.value))?.[1] ?? "";
-  return /* @__PURE__ */ jsxs118("a", { class: "button ghost", href: `/manual/${page2}`, target: "_blank", rel: "noreferrer", "aria-label": "Help", children: [
-    /* @__PURE__ */ jsx132(CircleQuestionMark, {}),
-    /* @__PURE__ */ jsx132("span", { class: "wide-only", children: "Help" })
+  return /* @__PURE__ */ jsxs119("a", { class: "button ghost", href: `/manual/${page2}`, target: "_blank", rel: "noreferrer", "aria-label": "Help", children: [
+    /* @__PURE__ */ jsx133(CircleQuestionMark, {}),
+    /* @__PURE__ */ jsx133("span", { class: "wide-only", children: "Help" })
   ] });
 }
 
 // src/shell/topbar.tsx
-import { jsx as jsx133, jsxs as jsxs119 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx134, jsxs as jsxs120 } from "./lib-preact-3d10af82.js";
 var THEMES = [
   ["system", "System theme", Monitor6],
   ["light", "Light theme", Sun],
@@ -13355,7 +13429,7 @@ var themeItems = () => THEMES.map(([value, label, icon]) => ({
 function RunningTasks() {
   const running = useTasks().data?.tasks.filter((task) => task.state === "running") ?? [];
   if (running.length === 0) return null;
-  return /* @__PURE__ */ jsxs119(
+  return /* @__PURE__ */ jsxs120(
     Menu,
     {
       label: `${running.length} running`,
@@ -13368,29 +13442,29 @@ function RunningTasks() {
         { label: "All tasks", icon: ListChecks5, onSelect: () => navigate("/tasks") }
       ],
       children: [
-        /* @__PURE__ */ jsx133(LoaderCircle3, { class: "spin toned tone-info" }),
+        /* @__PURE__ */ jsx134(LoaderCircle3, { class: "spin toned tone-info" }),
         running.length,
         " ",
-        /* @__PURE__ */ jsx133("span", { class: "wide-only", children: "running" })
+        /* @__PURE__ */ jsx134("span", { class: "wide-only", children: "running" })
       ]
     }
   );
 }
 function Topbar(props) {
-  return /* @__PURE__ */ jsxs119("header", { class: "topbar", children: [
-    /* @__PURE__ */ jsx133(Button, { class: "nav-toggle", variant: "ghost", icon: MenuIcon, label: "Open navigation", onClick: props.onNavigation }),
-    /* @__PURE__ */ jsxs119(Button, { class: "search-button", icon: Search2, onClick: props.onSearch, children: [
-      /* @__PURE__ */ jsx133("span", { class: "grow truncate", children: "Search or run a command" }),
-      /* @__PURE__ */ jsx133("kbd", { class: "wide-only", children: navigator.userAgent.includes("Mac") ? "\u2318 K" : "Ctrl K" })
+  return /* @__PURE__ */ jsxs120("header", { class: "topbar", children: [
+    /* @__PURE__ */ jsx134(Button, { class: "nav-toggle", variant: "ghost", icon: MenuIcon, label: "Open navigation", onClick: props.onNavigation }),
+    /* @__PURE__ */ jsxs120(Button, { class: "search-button", icon: Search2, onClick: props.onSearch, children: [
+      /* @__PURE__ */ jsx134("span", { class: "grow truncate", children: "Search or run a command" }),
+      /* @__PURE__ */ jsx134("kbd", { class: "wide-only", children: navigator.userAgent.includes("Mac") ? "\u2318 K" : "Ctrl K" })
     ] }),
-    /* @__PURE__ */ jsx133(RunningTasks, {}),
-    /* @__PURE__ */ jsx133(Help, {}),
-    /* @__PURE__ */ jsx133(Menu, { label: "Theme", class: "ghost icon-only", items: themeItems, children: isDark.value ? /* @__PURE__ */ jsx133(Moon, {}) : /* @__PURE__ */ jsx133(Sun, {}) })
+    /* @__PURE__ */ jsx134(RunningTasks, {}),
+    /* @__PURE__ */ jsx134(Help, {}),
+    /* @__PURE__ */ jsx134(Menu, { label: "Theme", class: "ghost icon-only", items: themeItems, children: isDark.value ? /* @__PURE__ */ jsx134(Moon, {}) : /* @__PURE__ */ jsx134(Sun, {}) })
   ] });
 }
 
 // src/shell/palette.tsx
-import { jsx as jsx134, jsxs as jsxs120 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx135, jsxs as jsxs121 } from "./lib-preact-3d10af82.js";
 var PER_GROUP = 8;
 var WITH_ACTIONS = 3;
 var ofActions = (actions2) => actions2.filter((action2) => action2.offered && !action2.blocked).map((action2) => ({
@@ -13458,10 +13532,10 @@ function Palette({ onClose }) {
     else return;
     event.preventDefault();
   };
-  return /* @__PURE__ */ jsxs120(Modal, { label: "Command palette", class: "palette", light: true, onClose, children: [
-    /* @__PURE__ */ jsxs120("div", { class: "palette-input", children: [
-      /* @__PURE__ */ jsx134(Search3, { class: "muted" }),
-      /* @__PURE__ */ jsx134(
+  return /* @__PURE__ */ jsxs121(Modal, { label: "Command palette", class: "palette", light: true, onClose, children: [
+    /* @__PURE__ */ jsxs121("div", { class: "palette-input", children: [
+      /* @__PURE__ */ jsx135(Search3, { class: "muted" }),
+      /* @__PURE__ */ jsx135(
         "input",
         {
           type: "text",
@@ -13481,14 +13555,14 @@ function Palette({ onClose }) {
           }
         }
       ),
-      /* @__PURE__ */ jsx134("kbd", { children: "Esc" })
+      /* @__PURE__ */ jsx135("kbd", { children: "Esc" })
     ] }),
-    entries2.length === 0 && /* @__PURE__ */ jsxs120("p", { class: "empty muted", role: "status", children: [
+    entries2.length === 0 && /* @__PURE__ */ jsxs121("p", { class: "empty muted", role: "status", children: [
       "Nothing matches \u201C",
       text2,
       "\u201D."
     ] }),
-    /* @__PURE__ */ jsx134(
+    /* @__PURE__ */ jsx135(
       "div",
       {
         id: "palette-results",
@@ -13496,9 +13570,9 @@ function Palette({ onClose }) {
         role: "listbox",
         "aria-label": "Results",
         hidden: entries2.length === 0,
-        children: entries2.map((entry, index) => /* @__PURE__ */ jsxs120(Fragment95, { children: [
-          entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx134("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
-          /* @__PURE__ */ jsxs120(
+        children: entries2.map((entry, index) => /* @__PURE__ */ jsxs121(Fragment95, { children: [
+          entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx135("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
+          /* @__PURE__ */ jsxs121(
             "div",
             {
               id: `palette-${index}`,
@@ -13507,9 +13581,9 @@ function Palette({ onClose }) {
               onPointerMove: () => setWanted(index),
               onClick: () => choose(entry),
               children: [
-                entry.icon && /* @__PURE__ */ jsx134(entry.icon, {}),
-                /* @__PURE__ */ jsx134("span", { class: "grow truncate", children: entry.label }),
-                /* @__PURE__ */ jsx134("span", { class: "muted mono truncate wide-only", children: entry.hint })
+                entry.icon && /* @__PURE__ */ jsx135(entry.icon, {}),
+                /* @__PURE__ */ jsx135("span", { class: "grow truncate", children: entry.label }),
+                /* @__PURE__ */ jsx135("span", { class: "muted mono truncate wide-only", children: entry.hint })
               ]
             }
           )
@@ -13520,50 +13594,50 @@ function Palette({ onClose }) {
 }
 
 // src/shell/shell.tsx
-import { Fragment as Fragment96, jsx as jsx135, jsxs as jsxs121 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment96, jsx as jsx136, jsxs as jsxs122 } from "./lib-preact-3d10af82.js";
 function Banner() {
   useLiveSession();
   if (!connected.value) {
-    return /* @__PURE__ */ jsx135(Notice, { tone: "warn", title: "This node does not answer", children: "You see the last known state. The page keeps trying to reconnect. Every other node serves the same UI." });
+    return /* @__PURE__ */ jsx136(Notice, { tone: "warn", title: "This node does not answer", children: "You see the last known state. The page keeps trying to reconnect. Every other node serves the same UI." });
   }
-  return readOnly.value ? /* @__PURE__ */ jsx135(Notice, { tone: "warn", title: "The cluster has no quorum", children: "You see what this node last knew. Nothing can be changed until most voters are back." }) : null;
+  return readOnly.value ? /* @__PURE__ */ jsx136(Notice, { tone: "warn", title: "The cluster has no quorum", children: "You see what this node last knew. Nothing can be changed until most voters are back." }) : null;
 }
 function Boundary({ children }) {
   const [error, reset] = useErrorBoundary((thrown) => reportError(thrown));
   useEffect25(reset, [currentPath.value]);
-  if (!error) return /* @__PURE__ */ jsx135(Fragment96, { children });
-  return /* @__PURE__ */ jsx135(
+  if (!error) return /* @__PURE__ */ jsx136(Fragment96, { children });
+  return /* @__PURE__ */ jsx136(
     Empty,
     {
       icon: Bug,
       tone: "danger",
       title: "This page failed",
-      action: /* @__PURE__ */ jsx135(Button, { onClick: () => location.reload(), children: "Reload" }),
+      action: /* @__PURE__ */ jsx136(Button, { onClick: () => location.reload(), children: "Reload" }),
       children: messageOf(error)
     }
   );
 }
 function currentScreen() {
-  const home = /* @__PURE__ */ jsx135(Button, { href: "/", children: "Go to the overview" });
+  const home = /* @__PURE__ */ jsx136(Button, { href: "/", children: "Go to the overview" });
   for (const route of ROUTES) {
     const params = match(route.path, currentPath.value);
     if (!params) continue;
     if (isAllowed(route)) return { content: route.render(params), bare: route.bare };
     return {
-      content: /* @__PURE__ */ jsxs121(Fragment96, { children: [
-        /* @__PURE__ */ jsx135(PageHeader, { title: "No access" }),
-        /* @__PURE__ */ jsx135(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
+      content: /* @__PURE__ */ jsxs122(Fragment96, { children: [
+        /* @__PURE__ */ jsx136(PageHeader, { title: "No access" }),
+        /* @__PURE__ */ jsx136(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
       ] })
     };
   }
   return {
-    content: /* @__PURE__ */ jsxs121(Fragment96, { children: [
-      /* @__PURE__ */ jsx135(PageHeader, { title: "Page not found" }),
-      /* @__PURE__ */ jsx135(Empty, { icon: Compass4, title: "There is nothing at this address", action: home })
+    content: /* @__PURE__ */ jsxs122(Fragment96, { children: [
+      /* @__PURE__ */ jsx136(PageHeader, { title: "Page not found" }),
+      /* @__PURE__ */ jsx136(Empty, { icon: Compass4, title: "There is nothing at this address", action: home })
     ] })
   };
 }
-var OpenDialog = () => /* @__PURE__ */ jsx135(Fragment96, { children: actionDialog.value });
+var OpenDialog = () => /* @__PURE__ */ jsx136(Fragment96, { children: actionDialog.value });
 function useShortcuts(openPalette) {
   useEffect25(() => {
     const onKeyDown = (event) => {
@@ -13589,33 +13663,33 @@ function Shell() {
   useEffect25(close, [currentPath.value]);
   useShortcuts(() => setOverlay("palette"));
   const { content, bare } = currentScreen();
-  return /* @__PURE__ */ jsxs121(Fragment96, { children: [
-    bare ? /* @__PURE__ */ jsxs121("main", { children: [
-      /* @__PURE__ */ jsx135(Banner, {}),
-      /* @__PURE__ */ jsx135(Boundary, { children: content })
-    ] }) : /* @__PURE__ */ jsxs121("div", { class: "shell", children: [
-      /* @__PURE__ */ jsx135(Button, { class: "skip", onClick: () => main.current?.focus(), children: "Skip to content" }),
-      /* @__PURE__ */ jsx135(Sidebar, {}),
-      /* @__PURE__ */ jsxs121("div", { children: [
-        /* @__PURE__ */ jsx135(Topbar, { onNavigation: () => setOverlay("navigation"), onSearch: () => setOverlay("palette") }),
-        /* @__PURE__ */ jsxs121("main", { ref: main, class: "page stack", tabIndex: -1, children: [
-          /* @__PURE__ */ jsx135(Banner, {}),
-          /* @__PURE__ */ jsx135(Boundary, { children: content })
+  return /* @__PURE__ */ jsxs122(Fragment96, { children: [
+    bare ? /* @__PURE__ */ jsxs122("main", { children: [
+      /* @__PURE__ */ jsx136(Banner, {}),
+      /* @__PURE__ */ jsx136(Boundary, { children: content })
+    ] }) : /* @__PURE__ */ jsxs122("div", { class: "shell", children: [
+      /* @__PURE__ */ jsx136(Button, { class: "skip", onClick: () => main.current?.focus(), children: "Skip to content" }),
+      /* @__PURE__ */ jsx136(Sidebar, {}),
+      /* @__PURE__ */ jsxs122("div", { children: [
+        /* @__PURE__ */ jsx136(Topbar, { onNavigation: () => setOverlay("navigation"), onSearch: () => setOverlay("palette") }),
+        /* @__PURE__ */ jsxs122("main", { ref: main, class: "page stack", tabIndex: -1, children: [
+          /* @__PURE__ */ jsx136(Banner, {}),
+          /* @__PURE__ */ jsx136(Boundary, { children: content })
         ] })
       ] })
     ] }),
-    overlay === "palette" && /* @__PURE__ */ jsx135(Palette, { onClose: close }),
-    overlay === "navigation" && /* @__PURE__ */ jsx135(Modal, { label: "Navigation", class: "drawer", light: true, onClose: close, children: /* @__PURE__ */ jsx135(Sidebar, {}) }),
-    /* @__PURE__ */ jsx135(OpenDialog, {}),
-    /* @__PURE__ */ jsx135(Toasts, {})
+    overlay === "palette" && /* @__PURE__ */ jsx136(Palette, { onClose: close }),
+    overlay === "navigation" && /* @__PURE__ */ jsx136(Modal, { label: "Navigation", class: "drawer", light: true, onClose: close, children: /* @__PURE__ */ jsx136(Sidebar, {}) }),
+    /* @__PURE__ */ jsx136(OpenDialog, {}),
+    /* @__PURE__ */ jsx136(Toasts, {})
   ] });
 }
 
 // src/main.tsx
-import { jsx as jsx136 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx137 } from "./lib-preact-3d10af82.js";
 var user = computed3(() => session.value?.user);
 function App() {
-  return user.value === void 0 ? /* @__PURE__ */ jsx136(Login, {}) : /* @__PURE__ */ jsx136(Shell, {}, user.value);
+  return user.value === void 0 ? /* @__PURE__ */ jsx137(Login, {}) : /* @__PURE__ */ jsx137(Shell, {}, user.value);
 }
 startRouter();
-render(/* @__PURE__ */ jsx136(App, {}), document.getElementById("app") ?? document.body);
+render(/* @__PURE__ */ jsx137(App, {}), document.getElementById("app") ?? document.body);
