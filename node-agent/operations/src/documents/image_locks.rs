@@ -125,6 +125,14 @@ pub(crate) async fn check_unlocked(store: &Store, image: &str) -> Result<(), Fai
     refuse_locked(&read(store, &key(image), Consistency::Linearizable).await?.0, image)
 }
 
+/// As [`guard`], for a transaction that gives a VM this image without a plan.
+pub(crate) async fn guard_txn(store: &Store, image: &str, txn: Txn) -> Result<Txn, Failure> {
+    let key = key(image);
+    let (entries, revision) = read(store, &key, Consistency::Stale).await?;
+    refuse_locked(&entries, image)?;
+    Ok(txn.if_revision(key, revision))
+}
+
 /// Refuses a plan that gives a VM a locked image, and makes its transaction fail after a later lock.
 /// Must come before the check that the images exist.
 pub(super) async fn guard(
@@ -178,13 +186,18 @@ mod tests {
         let test = TestStore::start(Retention::default()).await;
         let store = &test.store;
         let early = creation(store, "p/a.iso").await.unwrap();
+        let disk_move = || guard_txn(store, "p/a.iso", Txn::new().put("notes/moved", "1"));
+        let early_move = disk_move().await.unwrap();
         let lock = ImageLock::take(store, "p/a.iso").await.unwrap();
+        assert_eq!(disk_move().await.err().unwrap().reason(), Reason::InUse);
         assert!(creation(store, "p/a.iso").await.is_none());
         assert_eq!(check_unlocked(store, "p/a.iso").await.unwrap_err().reason(), Reason::InUse);
         test.commit(creation(store, "p/b.iso").await.unwrap()).await;
 
         lock.release().await;
         assert!(!store.cluster().txn(early).await.unwrap().committed());
+        assert!(!store.cluster().txn(early_move).await.unwrap().committed());
+        test.commit(disk_move().await.unwrap()).await;
         test.commit(creation(store, "p/a.iso").await.unwrap()).await;
 
         // As a crashed agent leaves it.

@@ -10,6 +10,7 @@ use proto::{Level, Reason, Revision, keys, parse_image};
 use super::copy::{Target, check_unused};
 use super::plan::Plan;
 use super::{Subject, contended};
+use crate::documents::image_locks;
 use crate::failure::Failure;
 use crate::operation::Operation;
 use crate::reconcile::disk_moves::{MoveClaim, former_images, is_committed, outcome};
@@ -107,6 +108,8 @@ impl Move {
                 let revision = in_sync(vms, image).await?.ok_or_else(|| degraded(image))?;
                 txn = txn.if_revision(volume_key(image), revision);
             }
+            // First, so that a deletion after the check below makes the transaction fail.
+            txn = image_locks::guard_txn(&vms.store, &target.moved.to_image, txn).await?;
             let target = Arc::clone(target);
             blocking(move || target.check_exists()).await??;
         }
