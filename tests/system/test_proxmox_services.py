@@ -320,7 +320,7 @@ def test_a_new_container_is_checked_before_it_is_unpacked(pve, tenant, cluster):
              "net0": "name=eth0,bridge=lan,ip=dhcp"}
     for client, change, words in [
         (pve, {"vmid": 200}, "CT 200 already exists"),
-        (pve, {"ostemplate": "shared:vztmpl/absent.tar.gz"}, "absent.tar.gz"),
+        (pve, {"ostemplate": "shared:vztmpl/absent.tar.gz"}, "absent.tar.gz.*image list"),
         (pve, {"ostemplate": "shared:vztmpl/watched.raw"}, "is a disk"),
         (pve, {"mp0": "/srv,mp=/srv"}, "shares"),
         (pve, {"net0": "name=eth0,bridge=absent"}, "network `absent`"),

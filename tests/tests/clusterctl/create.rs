@@ -115,6 +115,7 @@ fn a_refused_vm_leaves_nothing() {
         ("db --image base.img --network none", "network `none`"),
         ("db --image base.img --ssh-key key", "private key"),
         ("db --image shared/web.raw", "vm clone"),
+        ("db --image shared/absent.raw", "image list"),
         ("db --iso base.img", "not an ISO"),
         ("db --cpus 2", "--image"),
         ("web --image base.img", "already exists"),

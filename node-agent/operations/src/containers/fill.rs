@@ -14,7 +14,7 @@ use crate::images::checksum::Checksum;
 use crate::images::download::{Download, stored};
 use crate::images::{
     Destination, Files as _, Input, NoFiles, Packed, Progress, Remote, Unpacker, Wanted,
-    io_failure, shown,
+    io_failure, shown, source_failure,
 };
 use crate::operation::{Operation, Resource};
 use crate::storage::{ISO_KIND, ImageKind, StorageError};
@@ -118,7 +118,8 @@ impl Content {
         if kind.is_some_and(|kind| ["disk", "qcow2", ISO_KIND].contains(&kind.as_str())) {
             return Err(invalid(format!("image `{name}` is a disk, not a container's template")));
         }
-        let file = File::open(pool.pool.existing(&name)?).map_err(io_failure)?;
+        let path = pool.pool.existing(&name).map_err(source_failure)?;
+        let file = File::open(path).map_err(io_failure)?;
         Ok(Self::Stored { name, sha256, file })
     }
 

@@ -142,6 +142,19 @@ pub(crate) fn shown(name: &str) -> String {
     name.chars().take(200).map(|c| if c.is_control() { '?' } else { c }).collect()
 }
 
+/// For an image that is to be copied or unpacked. The storage layer's remedy is for a VM's own disk.
+pub(crate) fn source_failure(error: StorageError) -> Failure {
+    match error {
+        StorageError::MissingImage { image, .. } => {
+            Failure::new(Reason::ImageNotFound, format!("image `{image}` is missing on this node"))
+                .with_remedy(
+                    "see `clusterctl image list`, or add it with `clusterctl image import`",
+                )
+        }
+        other => other.into(),
+    }
+}
+
 /// Recovers the [`Failure`] that a reader put into its error.
 pub(crate) fn io_failure(error: io::Error) -> Failure {
     if let Some(failure) = error.get_ref().and_then(|inner| inner.downcast_ref::<Failure>()) {

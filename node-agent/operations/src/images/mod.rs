@@ -41,7 +41,7 @@ pub(crate) use file_systems::{Packed, Unpacker, check_disk_size};
 pub(crate) use handles::Destination;
 pub use handles::Images;
 pub use head::Head;
-pub(crate) use input::{Files, io_failure, shown};
+pub(crate) use input::{Files, io_failure, shown, source_failure};
 pub use input::{Input, NoFiles};
 pub(crate) use naming::image_name;
 pub use remote::{Progress, Remote};

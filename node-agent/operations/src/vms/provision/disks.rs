@@ -15,7 +15,7 @@ use super::{check_sources, commit};
 use crate::access::Caller;
 use crate::documents::{self, Documents, Rejection, Wanted, belongings};
 use crate::failure::Failure;
-use crate::images::{Destination, Head, Images, NoFiles, Progress};
+use crate::images::{Destination, Head, Images, NoFiles, Progress, source_failure};
 use crate::operation::{Begin, Kind, Operation};
 use crate::storage::block::VolumeTarget;
 use crate::task::TaskResult;
@@ -168,7 +168,7 @@ fn measure(copies: &[(Plan, Destination)]) -> Result<Vec<u64>, Failure> {
         let Some(Source::Pool(source)) = &plan.image else {
             return Err(Failure::internal("the source of a copy is not a pool image"));
         };
-        sizes.push(pools.backing_disk(source)?.sectors() * 512);
+        sizes.push(pools.backing_disk(source).map_err(source_failure)?.sectors() * 512);
         let Some(pool) = pools.block(&plan.pool) else { continue };
         let used_bytes = pools.existing(source)?.metadata()?.blocks().saturating_mul(512);
         let total = data_bytes.entry(&plan.pool).or_default();

@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::images::checksum::Checksum;
 use crate::images::download::{Download, given_checksum, stored};
 use crate::images::{
-    Destination, Files, Head, Input, NoFiles, Progress, Staged, Wanted, io_failure,
+    Destination, Files, Head, Input, NoFiles, Progress, Staged, Wanted, io_failure, source_failure,
 };
 use crate::operation::Operation;
 use crate::storage::{ImageKind, StorageError};
@@ -35,7 +35,8 @@ pub(super) fn check(plan: &Plan, destination: &Destination) -> Result<(), Failur
         return Err(Failure::new(Reason::ImageExists, cause).with_remedy("try again"));
     }
     if let Some(Source::Pool(image)) = &plan.image {
-        check_size(plan, destination.pools.backing_disk(image)?.sectors() * 512)?;
+        let source = destination.pools.backing_disk(image).map_err(source_failure)?;
+        check_size(plan, source.sectors() * 512)?;
     }
     Ok(())
 }
