@@ -96,7 +96,8 @@ def test_an_ha_resource_that_cannot_start_is_not_added(pve):
 
 def test_errors_say_why(pve):
     assert "VM 999 does not exist" in refused(404, pve.vm(999).config.get)
-    assert "already exists" in refused(409, pve.api.nodes("n1").qemu.post, vmid=900, memory=64)
+    taken = refused(409, pve.api.nodes("n1").qemu.post, vmid=900, memory=64)
+    assert "VM 900 already exists: choose another ID" in taken
     assert "DNS name" in refused(400, pve.api.nodes("n1").qemu.post, vmid=903, name="web_1")
     refused(501, pve.api.cluster.firewall.rules.get)
     refused(409, pve.vm(900).config.put, memory=128, digest="0" * 40)

@@ -319,7 +319,7 @@ def test_a_new_container_is_checked_before_it_is_unpacked(pve, tenant, cluster):
     valid = {"vmid": 210, "ostemplate": "shared:vztmpl/base.tar.gz", "rootfs": "shared:1", "tags": "team",
              "net0": "name=eth0,bridge=lan,ip=dhcp"}
     for client, change, words in [
-        (pve, {"vmid": 200}, "CT 200 already exists"),
+        (pve, {"vmid": 200}, "CT 200 already exists.*choose another ID"),
         (pve, {"ostemplate": "shared:vztmpl/absent.tar.gz"}, "absent.tar.gz.*image list"),
         (pve, {"ostemplate": "shared:vztmpl/watched.raw"}, "is a disk"),
         (pve, {"mp0": "/srv,mp=/srv"}, "shares"),

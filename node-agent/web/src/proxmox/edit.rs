@@ -123,6 +123,10 @@ pub(super) async fn own_name(
     vmid: u32,
     present: &str,
 ) -> Result<Name> {
+    // The cluster would refuse the name first, which may only be derived from the ID.
+    if present.is_empty() && vms::find_any(call, &vmid.to_string()).await.is_ok() {
+        return Err(Error::conflict(format!("VM {vmid} already exists: choose another ID")));
+    }
     let Some(given) = given else { return vms::parse_name(None, vmid) };
     let [plain, numbered] =
         config::own_names(given, vmid).map_err(|why| Error::parameter("name", why))?;

@@ -59,9 +59,7 @@ pub(super) async fn create(call: &Call, node: &str, mut params: Params) -> Resul
     let root = root.map_err(|problem| Error::parameter("rootfs", problem))?;
     params.0.entry("cores".to_owned()).or_default();
     let context = context(call, &Vm::default()).await?;
-    let (mut taken, candidates) =
-        (String::new(), names(params.0.get("hostname").map(String::as_str), vmid));
-    for name in candidates {
+    for name in names(params.0.get("hostname").map(String::as_str), vmid) {
         let empty = VmSpec::new(name, ByteSize(512 << 20));
         let container = Some(ContainerSpec::new(ContainerKind::System));
         let mut spec = VmSpec { vmid: Some(vmid), container, ..empty.clone() };
@@ -87,13 +85,13 @@ pub(super) async fn create(call: &Call, node: &str, mut params: Params) -> Resul
                 let task = TaskRef { task_id: begun.task_id };
                 return Ok(Reply { warnings, ..tasks::started(call, &vm, task).await? });
             }
-            Err(status) if Reason::of(&status) == Reason::VmExists => {
-                status.message().clone_into(&mut taken);
-            }
+            Err(status) if Reason::of(&status) == Reason::VmExists => {}
             Err(status) => return Err(status.into()),
         }
     }
-    Err(Error::conflict(format!("CT {vmid} already exists: {taken}")))
+    Err(Error::conflict(format!(
+        "CT {vmid} already exists, or the name `ct-{vmid}` is taken: choose another ID"
+    )))
 }
 
 async fn send(call: &Call, header: ContainerCreateHeader) -> Result<CreateVmResponse, Status> {
