@@ -54,6 +54,11 @@ def test_tokens_and_tickets(pve, cluster):
     assert cluster.api().put(path, headers=cookie).status_code == 401
     assert cluster.api().put(path, headers={**cookie, "CSRFPreventionToken": csrf}).status_code == 200
 
+    # More often than a wrong password may be tried.
+    outdated = {"username": pve.user, "password": ticket[:-8]}
+    assert {cluster.api().post("/api2/json/access/ticket", data=outdated).status_code for _ in range(8)} == {401}
+    pve.connect(password=PASSWORD)
+
 
 def test_a_second_factor_is_required(pve, cluster, tmp_path):
     secret = base64.b32encode(b"12345678901234567890").decode()

@@ -15,6 +15,8 @@ use crate::client::{Client, api};
 use crate::credential;
 
 const TICKET: &str = "PVE:";
+/// Tells a ticket from a password that happens to begin with [`TICKET`].
+const SESSION_SECRET: &str = "hfs-";
 const CHALLENGE: &str = "PVE:!tfa!";
 
 /// `POST access/ticket`: a login, its second step, or a renewal with the old ticket as the password.
@@ -35,8 +37,8 @@ pub(super) async fn ticket(anonymous: &Client, mut params: Params) -> Result<Rep
         // `totp:CODE` or `recovery:CODE`.
         let code = password.split_once(':').map_or(password.as_str(), |(_, code)| code).to_owned();
         LoginRequest { challenge, code, ..LoginRequest::default() }
-    } else if let Some(renewed) = renew(anonymous, &username, &password).await {
-        return Ok(reply(&username, &renewed));
+    } else if let Some(secret) = session_secret(&password) {
+        return Ok(reply(&username, &renew(anonymous, &username, secret).await?));
     } else {
         let code = params.take("otp").unwrap_or_default();
         let user = login_name(anonymous, &username).await?;
@@ -46,13 +48,18 @@ pub(super) async fn ticket(anonymous: &Client, mut params: Params) -> Result<Rep
     Ok(reply(&username, &login))
 }
 
-/// `None` unless the password is a valid ticket of the user.
-async fn renew(anonymous: &Client, username: &str, password: &str) -> Option<LoginResponse> {
-    let client = anonymous.with_secret(Some(password.strip_prefix(TICKET)?));
-    let renewed =
-        api!(SessionsClient, client).renew(RenewSessionRequest {}).await.ok()?.into_inner();
+fn session_secret(password: &str) -> Option<&str> {
+    password.strip_prefix(TICKET).filter(|secret| secret.starts_with(SESSION_SECRET))
+}
+
+/// A refused ticket is not tried as a password: that would count as a failed login, and send the
+/// ticket to the user's realm.
+async fn renew(anonymous: &Client, username: &str, secret: &str) -> Result<LoginResponse> {
+    let client = anonymous.with_secret(Some(secret));
+    let renewed = api!(SessionsClient, client).renew(RenewSessionRequest {}).await?.into_inner();
     Some(renewed)
         .filter(|it| it.session.as_ref().is_some_and(|session| stands_for(username, &session.user)))
+        .ok_or_else(|| refused("the ticket belongs to another user"))
 }
 
 fn reply(username: &str, login: &LoginResponse) -> Reply {
