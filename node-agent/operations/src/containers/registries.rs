@@ -47,6 +47,20 @@ impl Registry {
         }
     }
 
+    /// The command that adds `flag`. It repeats the stored settings, because `set` replaces them all.
+    pub(super) fn command_with(&self, flag: &str) -> String {
+        let sets_trust = flag == "--insecure" || flag.starts_with("--ca-file");
+        let stored = [
+            ("--user USER", !self.user.is_empty()),
+            ("--insecure", self.insecure && !sets_trust),
+            ("--ca-file FILE", !self.ca_pem.is_empty() && !sets_trust),
+            ("--shared", self.shared),
+        ];
+        let kept = stored.into_iter().filter(|(it, is_set)| *is_set && *it != flag);
+        let flags: Vec<&str> = kept.map(|(it, _)| it).chain([flag]).collect();
+        format!("`clusterctl container registry set {} {}`", self.host, flags.join(" "))
+    }
+
     fn check(&self) -> Result<(), Failure> {
         let Self { user, password, ca_pem, .. } = self;
         if user.is_empty() != password.is_empty() {
@@ -125,8 +139,10 @@ pub(super) async fn for_pull(
     host.clone_into(&mut registry.host);
     if caller.scope().is_some() && !registry.shared {
         let cause = format!("a grant allows only shared registries, and `{host}` is not shared");
+        // This caller may not learn the registry's settings.
         return Err(denied(cause).with_remedy(format!(
-            "ask an administrator for `clusterctl container registry set {host} --shared`"
+            "ask an administrator for `clusterctl container registry set {host} --shared`, \
+             together with any other settings of the registry"
         )));
     }
     Ok(registry)
@@ -159,5 +175,26 @@ fn unusable(error: SecretError) -> Failure {
     match error {
         SecretError::Store(error) => error.into(),
         other => Failure::new(Reason::FailedPrecondition, other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suggested_command_keeps_the_stored_settings() {
+        let mut registry = Registry::default();
+        registry.host = "a.test".to_owned();
+        let set = |flags: &str| format!("`clusterctl container registry set a.test {flags}`");
+        assert_eq!(registry.command_with("--insecure"), set("--insecure"));
+        registry.insecure = true;
+        assert_eq!(registry.command_with("--user USER"), set("--insecure --user USER"));
+        (registry.user, registry.shared) = ("ann".to_owned(), true);
+        assert_eq!(registry.command_with("--user USER"), set("--insecure --shared --user USER"));
+        assert_eq!(
+            registry.command_with("--ca-file FILE"),
+            set("--user USER --shared --ca-file FILE")
+        );
     }
 }

@@ -175,16 +175,22 @@ impl Skopeo {
     fn explain(&self, message: &str) -> Failure {
         let text = message.replace(&format!("/{}", self.image.path), "").to_ascii_lowercase();
         let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
-        let set = format!("`clusterctl container registry set {}", self.image.host);
+        let set = |flag: &str| self.registry.command_with(flag);
         let (reason, remedy) = if has(&["x509:"]) {
-            (Reason::DownloadFailed, format!("if it has its own CA, run {set} --ca-file FILE`"))
+            (Reason::DownloadFailed, format!("if it has its own CA, run {}", set("--ca-file FILE")))
         } else if has(&["http response to https", "not look like a tls handshake"]) {
-            (Reason::DownloadFailed, format!("to use it without TLS, run {set} --insecure`"))
+            (Reason::DownloadFailed, format!("to use it without TLS, run {}", set("--insecure")))
         } else if has(&["toomanyrequests", "too many requests"]) {
-            (Reason::DownloadFailed, format!("try again later, or log in with {set} --user USER`"))
+            (
+                Reason::DownloadFailed,
+                format!("try again later, or log in with {}", set("--user USER")),
+            )
         } else if has(&["unauthorized", "denied:", "is denied", "invalid username", "forbidden"]) {
             // Docker Hub gives this answer also for a name that does not exist.
-            (Reason::BadCredentials, format!("check the name, or log in with {set} --user USER`"))
+            (
+                Reason::BadCredentials,
+                format!("check the name, or log in with {}", set("--user USER")),
+            )
         } else if has(&["manifest unknown", "name unknown", "not found", "statuscode: 404"]) {
             (Reason::ImageNotFound, "check the image's name, tag and digest".to_owned())
         } else if has(&["did not match", "does not match", "size mismatch"]) {
