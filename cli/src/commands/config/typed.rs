@@ -20,6 +20,8 @@ pub(super) fn typed(path: &str, assignment: &str) -> Option<String> {
     let items = text.split(separators).map(str::trim).filter(|item| !item.is_empty());
     let value = match described.type_words.as_str() {
         "text" => Value::from(text),
+        // An entry is described as its table is.
+        "table of text by name" if key.starts_with("container.env.") => Value::from(text),
         "true or false" => match text.to_ascii_lowercase().as_str() {
             "true" | "1" | "yes" | "on" => Value::from(true),
             "false" | "0" | "no" | "off" => Value::from(false),
@@ -74,5 +76,16 @@ mod tests {
         assert_eq!(spec.nics[0].mac.as_deref(), Some("52:54:00:12:34:56"));
         let trunks: Vec<_> = spec.nics[0].trunks.iter().map(|range| range.ids()).collect();
         assert_eq!(trunks, [10..=10, 20..=29]);
+    }
+
+    #[test]
+    fn an_environment_variable_is_text() {
+        for text in ["8080", "true", "1.10", "[::]:80", r#"{"a": 1}"#] {
+            let assignment = typed("vms/a.toml", &format!("container.env.A={text}")).unwrap();
+            let mut document = DocumentMut::new();
+            assign(&mut document, &assignment).unwrap();
+            assert_eq!(document["container"]["env"]["A"].as_str(), Some(text));
+        }
+        assert_eq!(typed("vms/a.toml", "container.env={ A = '1' }"), None);
     }
 }
