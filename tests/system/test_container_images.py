@@ -119,6 +119,7 @@ def test_a_wrong_name_or_digest_is_refused(cluster, public):
     assert "check the image's name" in refused("--oci", f"{public.host}/swapped:missing")
     assert "name is invalid" in refused("--oci", f"dir:{cluster.folder}")
     assert "debian-13" in refused("--rootfs", "debian-99")
+    assert "as a file or a URL" in refused("--rootfs", "shared/absent.tar.gz", "--dry-run")
     assert "cannot have 1MiB" in refused("--rootfs", "debian-13", "--disk", "1M", "--dry-run")
     assert "nowhere" in refused("--rootfs", "debian-13", "--pool", "nowhere", "--dry-run")
 

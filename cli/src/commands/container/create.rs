@@ -196,7 +196,7 @@ impl Args {
             }
         }
         let sha256 = self.sha256.clone().unwrap_or_default();
-        let rootfs = self.rootfs.as_deref().map(|text| from_image::source_of(text, "", sha256));
+        let rootfs = self.rootfs.as_deref().map(|text| template(text, sha256));
         Ok(v1::ContainerCreateHeader {
             rootfs: rootfs.transpose()?,
             oci: self.oci.clone().unwrap_or_default(),
@@ -288,6 +288,17 @@ impl Args {
     }
 }
 
+/// The source that `--rootfs` names.
+fn template(text: &str, sha256: String) -> Result<v1::ImageSource, Failure> {
+    from_image::source_of(text, "", sha256).map_err(|failure| match text.split_once(":vztmpl/") {
+        Some((_, name)) => failure.remedy(format!(
+            "for a template in a pool, write POOL/{name}; otherwise give a file of this machine, \
+             or a name from `clusterctl container templates`"
+        )),
+        None => failure,
+    })
+}
+
 fn words<'a>(words: impl IntoIterator<Item = &'a String>) -> Item {
     value(words.into_iter().map(String::as_str).collect::<Array>())
 }
@@ -337,6 +348,12 @@ mod tests {
         assert_eq!(header.rootfs.unwrap().reference, "debian-13");
         assert_eq!(header.network.as_deref(), Some(""));
         assert!(header.document.contains("kind = \"system\""), "{}", header.document);
+    }
+
+    #[test]
+    fn a_proxmox_volume_gets_a_remedy() {
+        let refusal = header("create a --rootfs local:vztmpl/a.tar.zst").unwrap_err().to_string();
+        assert!(refusal.contains("POOL/a.tar.zst"), "{refusal}");
     }
 
     #[test]

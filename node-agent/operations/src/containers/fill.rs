@@ -118,7 +118,13 @@ impl Content {
         if kind.is_some_and(|kind| ["disk", "qcow2", ISO_KIND].contains(&kind.as_str())) {
             return Err(invalid(format!("image `{name}` is a disk, not a container's template")));
         }
-        let path = pool.pool.existing(&name).map_err(source_failure)?;
+        let path = pool.pool.existing(&name).map_err(|error| match error {
+            // `image import`, the usual remedy, refuses a template.
+            StorageError::MissingImage { .. } => source_failure(error).with_remedy(
+                "see `clusterctl image list`, or give the template as a file or a URL",
+            ),
+            other => other.into(),
+        })?;
         let file = File::open(path).map_err(io_failure)?;
         Ok(Self::Stored { name, sha256, file })
     }
