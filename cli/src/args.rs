@@ -44,9 +44,10 @@ pub(crate) struct Cli {
 }
 
 /// Says what is wrong with the arguments, and ends; of a command that there is not, which there are.
-pub(crate) fn refuse(error: &clap::Error) -> ! {
+pub(crate) fn refuse(error: clap::Error) -> ! {
     let words = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
     let words: Vec<String> = words.collect();
+    let error = crate::commands::container::add_tip(error, &words);
     if error.kind() == ErrorKind::UnknownArgument
         && let Some(form) = joined_switch(&words)
     {

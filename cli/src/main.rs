@@ -31,7 +31,7 @@ use crate::args::Cli;
 use crate::failure::{Exit, Failure};
 
 fn main() -> ExitCode {
-    let cli = Cli::try_parse().unwrap_or_else(|error| args::refuse(&args::suggest_smb(error)));
+    let cli = Cli::try_parse().unwrap_or_else(|error| args::refuse(args::suggest_smb(error)));
     let format = cli.global.output;
     match run(cli) {
         Ok(()) => ExitCode::from(Exit::Ok.code()),

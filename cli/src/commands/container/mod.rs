@@ -4,6 +4,7 @@ mod copy;
 mod create;
 mod exec;
 mod registry;
+mod tips;
 mod update;
 mod values;
 mod view;
@@ -16,6 +17,7 @@ use proto::v1;
 use proto::v1::container_images_client::ContainerImagesClient;
 use proto::v1::containers_client::ContainersClient;
 
+pub(crate) use self::tips::add_tip;
 use crate::commands::image;
 use crate::commands::vm::{self, Deletion, Filters, Graceful, Migration, Targets};
 use crate::connect::Session;
