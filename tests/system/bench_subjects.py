@@ -129,6 +129,14 @@ class Cloud(Holdfast):
         boot([self])
         return self
 
+    def stop(self):
+        """It answers before logind listens for the power button, so the first press can be lost."""
+        began = time.monotonic()
+        while self.runs and json.loads(self.ctl("vm", "show", self.name, "-o", "json"))["phase"] != "stopped":
+            assert time.monotonic() - began < LONG, f"{self.name} does not shut down:\n{self.log()[-3000:]}"
+            self.ctl("vm", "shutdown", self.name, check=False)
+        self.runs = False
+
 
 class Lxc(Subject):
     """A privileged container on a directory, with Debian's defaults except AppArmor."""
