@@ -80,7 +80,9 @@ def test_a_provider_changes_a_running_vm_and_migrates_it_when_stopped(machines, 
     machines.create_vm("app", 'vmid = 206\nmachine = "q35"', node="n1", start=True)
     vm = pve.vm(206)
     pve.finish(vm.status.start.post())
-    vm.sendkey.put(key="shift-a")
+    # This guest has no keyboard driver. In test_packer.py, one reads the keys.
+    with pytest.raises(ResourceException, match="409.*after 0 of 1 keys"):
+        vm.sendkey.put(key="shift-a")
     with pytest.raises(ResourceException, match="500.*QEMU guest agent is not running"):
         vm.agent.ping.post()
     vm.config.put(name="App.example.com", vga="none", ciuser="ann")
