@@ -166,6 +166,7 @@ def test_an_order_has_port_80_despite_a_forward_and_a_node_rule(tmp_path):
         with OUTSIDE.listen("192.0.2.254", port) as server:
             node.start()
             with server.accept()[0]:
+                wait("the rules are back", lambda: "dport 80 dnat" in kernel(node).run("nft", "list", "ruleset"))
                 wait("the challenge port answers", lambda: OUTSIDE.reaches(node.host, 80))
                 during = kernel(node).run("nft", "list", "ruleset")
         assert "dport 80 dnat" in during and "dport 80 return" in during
