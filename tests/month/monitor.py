@@ -95,7 +95,7 @@ class Monitor:
                     self.resets.append(End(last_at, node, None))
                 self.seen[node] = boot, time.time()
                 if before and (late := float(uptime) - before - 0.5) >= STALL_S:
-                    self._stall(node, late, "its emulated CPU stood still")
+                    self._stall(node, late, "its emulated CPU was paused")
                 before = float(uptime)
 
     def _watch_host(self):
@@ -107,7 +107,7 @@ class Monitor:
                     waited[node] = waited_seconds(machine["process"]["pid"]) if machine["process"] else {}
             for node in NODES if len(samples) == samples.maxlen else ():
                 if (late := now - samples[-1][0] - 0.5) >= STALL_S:
-                    self._stall(node, late, "the host stood still")
+                    self._stall(node, late, "the host was paused")
                 elif is_starved(now - samples[1][0], samples[1][1][node], waited[node]):
                     self._stall(node, now - samples[1][0], "its QEMU waited for a CPU")
             samples.append((now, waited))
