@@ -203,7 +203,7 @@ pub(crate) enum Noun {
         after_help = "Examples:\n  clusterctl report\n  clusterctl report /tmp/node1.tar.gz --timeout 20s"
     )]
     Report(crate::commands::report::Args),
-    /// Manage realms: logins through LDAP, Active Directory and OpenID Connect
+    /// Manage realms: logins through LDAP, Active Directory, OpenID Connect and PAM
     #[command(subcommand)]
     Realm(crate::commands::realm::Command),
     /// Show the nodes' HTTPS addresses and certificates

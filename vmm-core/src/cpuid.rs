@@ -85,7 +85,8 @@ pub enum CpuidError {
     /// The baseline asks for what this host does not have.
     #[error(
         "this host lacks a feature of the CPU model: leaf {leaf:#x} register {register} needs \
-         {wanted:#010x}, the host has {have:#010x}; renew the cluster's baseline or choose another node"
+         {wanted:#010x}, the host has {have:#010x}; choose another node, or stop and start \
+         the VM to give it a current CPU model"
     )]
     Lacking {
         /// CPUID leaf.

@@ -126,7 +126,8 @@ pub(crate) struct Overlay {
     /// Let an overlay's VMs reach the outside with their node's address [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     nat: Option<bool>,
-    /// Let an overlay's VMs reach the nodes' NFS, Ceph and iSCSI servers with their node's address
+    /// Let an overlay's VMs reach the nodes' NFS, SMB, Ceph and iSCSI servers with their node's
+    /// address
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     reach_storage: Option<bool>,
     /// Encrypt an overlay's traffic between nodes with WireGuard

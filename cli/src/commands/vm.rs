@@ -297,9 +297,10 @@ pub(crate) enum Command {
     /// Comments and key order are preserved.
     ///
     /// On a running VM, these changes take effect immediately: `cpus`, `memory` (from the size at
-    /// boot up to `memory_max`), `ha`, `description`, `tags`, `protected`, `keyboard`, `startup`,
-    /// disk and NIC rate limits, a NIC's `link_down`, and hot-plug or hot-unplug of
-    /// disks, CD-ROMs and NICs. To change anything else, stop the VM or pass --pending.
+    /// boot up to `memory_max`), `ha`, `description`, `tags`, `vmid`, `protected`, `keyboard`,
+    /// `startup`, `snapshots`, disk and NIC rate limits, a disk's `backup`, a NIC's `guard` and
+    /// `link_down`, and hot-plug or hot-unplug of disks, CD-ROMs and NICs. To change anything
+    /// else, stop the VM or pass --pending.
     #[command(
         after_help = "Examples:\n  clusterctl vm set web memory=2GiB cpus=4\n  clusterctl vm set web cpu=host --pending\n  clusterctl vm set web 'disks[0].iops=2000' 'nics[0].bandwidth=50MiB' --dry-run\n  clusterctl vm set web 'disks[+].image=shared/data.raw' 'disks[1].size=10GiB'\n  clusterctl vm set web 'nics[0].link_down=true'\n  clusterctl vm set web --unset 'nics[1]'\n  clusterctl vm set web --ssh-key ann.pub --user-data user-data.yaml\n  clusterctl vm set web --machine q35-2 --boot-order cdrom,disk 'disks[0].bus=scsi'"
     )]

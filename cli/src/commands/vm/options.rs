@@ -25,8 +25,8 @@ pub(crate) struct Graceful {
 pub(crate) struct Deletion {
     #[command(flatten)]
     pub(crate) targets: Targets,
-    /// Also delete the writable disks, the UEFI variables and the snapshots. WARNING: this
-    /// cannot be undone
+    /// Also delete the writable disks, the UEFI variables, the TPM state and the snapshots.
+    /// WARNING: this cannot be undone
     #[arg(long)]
     pub(super) with_disks: bool,
     /// Do not ask for confirmation when --all or a filter selects the VMs

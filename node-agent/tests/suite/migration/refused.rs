@@ -92,7 +92,7 @@ const REFUSED: [(&str, Change); 13] = [
             said["cpuid"] = json!([maker]);
         });
     }),
-    ("renew the cluster's baseline", |request| {
+    ("stop and start the VM to give it a current CPU model", |request| {
         // This processor's maker, and all features that there could be.
         let own = std::arch::x86_64::__cpuid(0);
         let leaves = [leaf(0, [1, own.ebx, own.ecx, own.edx]), leaf(1, [0, 0, u32::MAX, u32::MAX])];

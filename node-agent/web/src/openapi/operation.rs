@@ -130,7 +130,7 @@ fn gateway_parameters(route: &Route) -> Vec<Value> {
     match route.kind {
         Kind::DeleteVm => vec![flag(
             "with_disks",
-            "Also delete the VM's writable disks, its UEFI variables and their snapshots.",
+            "Also delete the VM's writable disks, UEFI variables and TPM state, and their snapshots.",
         )],
         Kind::ListDocuments => vec![stale],
         Kind::CopyIn => vec![parameter("query", "path", "string", "A path in the container.")],

@@ -80,8 +80,8 @@ table! {
         /// Let the VMs of an overlay reach the outside with the address of their node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         nat: Option<bool>, otherwise "true on an overlay";
-        /// Let the VMs of an overlay reach the nodes' NFS, Ceph and iSCSI servers through NAT. A server
-        /// that checks only the client's address then gives them the disks of all VMs.
+        /// Let the VMs of an overlay reach the nodes' NFS, SMB, Ceph and iSCSI servers through NAT.
+        /// A server that checks only the client's address then gives them the disks of all VMs.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         reach_storage: bool, default "false";
         /// Send an overlay's traffic between nodes over their WireGuard links.

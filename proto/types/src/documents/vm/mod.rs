@@ -36,8 +36,9 @@ use crate::{ByteSize, Name, parse_image};
 table! {
     /// A virtual machine. The file name is the VM name. These changes apply immediately to a
     /// running VM: removing entries from `disks`, `cdroms` and `nics`, or appending new ones;
-    /// device limits (`iops`, `bandwidth`); `cpus`, up to `cpus_max`; `memory`, between its value
-    /// at start and `memory_max`; `description`, `tags`, `protected`, `keyboard`, `snapshots` and `startup`; and `ha`,
+    /// device limits (`iops`, `bandwidth`); a disk's `backup`; a NIC's `guard` and `link_down`;
+    /// `cpus`, up to `cpus_max`; `memory`, between its value at start and `memory_max`;
+    /// `description`, `tags`, `vmid`, `protected`, `keyboard`, `snapshots` and `startup`; and `ha`,
     /// except `ha.after` and `ha.ready`, which apply from the next start. To change anything else,
     /// or a container's NICs or disks with `mount`, stop the VM or use `--pending`.
     pub struct VmSpec {
