@@ -8,7 +8,8 @@ use ha_simulator::{Checked, Outcome, Scenario, generate};
 
 const VM: &str = "vm:101";
 const SEEDS: u64 = 10;
-const RANDOM_SEEDS: u64 = 30;
+/// Without `HOLDFAST_HA_SEEDS`, as in the full set. No fewer than `tests/run` gives the default set.
+const RANDOM_SEEDS: u64 = 200;
 
 const ALL_OFF: &[&str] = &["network node1 off", "network node2 off", "network node3 off"];
 const ALL_ON: &[&str] = &["network node1 on", "network node2 on", "network node3 on"];
