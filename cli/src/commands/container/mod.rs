@@ -193,7 +193,7 @@ pub(crate) enum Command {
 /// Adapts the help of an argument of `clusterctl vm`.
 fn reword(argument: Arg) -> Arg {
     let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
-    let help = help.replace("VM", "container").replace(", the UEFI variables", "");
+    let help = help.replace("VM", "container").replace(", the UEFI variables, the TPM state", "");
     match argument.get_id().as_str() {
         "vm" | "vms" => argument.help(help).value_name("NAME"),
         _ => argument.help(help),
