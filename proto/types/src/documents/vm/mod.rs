@@ -6,8 +6,6 @@ mod disk;
 mod lifecycle;
 mod nic;
 mod spec;
-#[cfg(test)]
-mod tests;
 mod validate;
 
 use std::collections::BTreeMap;
@@ -249,3 +247,6 @@ const MEMORY_MAX: ByteSize = ByteSize(16 << 40);
 pub const CPUS_MAX: u32 = 64;
 /// Most vCPUs of a VM on `q35-2`. That word needs feature level 2, so no older node reads such a count.
 pub const LARGE_CPUS_MAX: u32 = 254;
+
+#[cfg(test)]
+mod tests;
