@@ -100,6 +100,8 @@ const ADDED_FIELDS: &[&str] = &[
     "Node.links",
     "NodeReport.links",
     "Node.memory_overcommit",
+    "Node.extra_reserve_bytes",
+    "ResourceUsage.memory_total_bytes",
     "NodeReport.usage",
     "NodeReport.ended_vms",
     "NodeReport.missing_reserve_bytes",

@@ -37,5 +37,8 @@ def test_a_new_node_scales_its_reserve_and_an_upgraded_one_warns():
 
             cluster.ctl(*remedy.split())
             assert (check()["status"], shown()["troubles"]) == ("ok", [])
-            assert shown()["memory_bytes"] == 64 * GIB - 2816 * MIB
-            assert "2.6 GiB besides the agent's own" in node.ctl("node", "show", "n1").stdout
+            assert (shown()["memory_bytes"], shown()["extra_reserve_bytes"]) == (64 * GIB - 128 * MIB, 2688 * MIB)
+            table = node.ctl("node", "show", "n1").stdout
+            assert "2.6 GiB besides the agent's own" in table and "0 B of 61." in table
+            usage = wait("it reports its usage", lambda: shown().get("usage"))
+            assert (usage["memory_used_bytes"], usage["memory_total_bytes"]) == (4 * GIB, 64 * GIB)

@@ -1,5 +1,6 @@
 """/metrics, the example alert rules, the usage history and the simulation."""
 
+import os
 import re
 import subprocess
 import time
@@ -49,6 +50,7 @@ def test_the_figures_are_the_clusters_and_promtool_accepts_them(cluster):
     assert [it.labels["state"] for it in scrape.find("node_state", node="n1") if it.value] == ["online"]
     [node] = cluster.admin.get("/api/v1/nodes").json()["nodes"]
     assert [scrape.value("node_cpus"), scrape.value("node_memory_bytes")] == [node["cpus"], node["memory_bytes"]]
+    assert scrape.value("node_memory_total_bytes") == os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     [pool] = cluster.admin.get("/api/v1/pools").json()["pools"]
     assert scrape.value("pool_capacity_bytes", node="n1", pool="shared") == pool["capacity_bytes"]
     assert scrape.value("ha_problems") == len(cluster.admin.get("/api/v1/ha").json()["degraded"])

@@ -6,6 +6,7 @@ The requests of the Terraform providers, Packer and Home Assistant are written f
 import gzip
 import hashlib
 import http.server
+import os
 import threading
 
 import oci
@@ -109,6 +110,7 @@ def test_home_assistant_finds_every_value_that_its_sensors_read(pve):
     guests = {}
     for node in api.nodes.get():
         assert node["status"] == "online" and {"maxcpu", "disk", "maxdisk", "mem", "maxmem", "uptime"} <= set(node)
+        assert node["maxmem"] == os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         path = api.nodes(node["node"])
         for kind in ("qemu", "lxc"):
             for guest in path(kind).get():

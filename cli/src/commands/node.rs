@@ -8,16 +8,14 @@ mod secret;
 mod selftest;
 
 use clap::Subcommand;
-use proto::documents::NodeDocument;
+use proto::v1;
 use proto::v1::nodes_client::NodesClient;
-use proto::{ByteSize, Name, keys, v1};
 use serde::Serialize;
 
 use super::ha::events::{self, Event};
 use super::usage;
 use crate::connect::Session;
 use crate::failure::{Exit, Failure};
-use crate::files::{Files, Read};
 use crate::output::{self, or_dash, yes};
 
 #[derive(Debug, Subcommand)]
@@ -149,10 +147,9 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
                 eprintln!("note: cannot read the node's events: {failure}");
                 Vec::new()
             });
-            let reserve = host_reserve(session, &node.name).await;
             output::print(format, &Shown { node, events }, |Shown { node, events }| {
                 let events: Vec<String> = events.iter().map(Event::line).collect();
-                node_table(node, &events, reserve)
+                node_table(node, &events)
             })
         }
         Command::Check { node } => check::run(session, client, node).await,
@@ -179,19 +176,20 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let what = format!("rename node {node}");
             let request = v1::RenameNodeRequest { node, name };
             let node = session.call(&what, client.rename(request)).await?;
-            output::print(format, &node, |node| node_table(node, &[], None))
+            output::print(format, &node, |node| node_table(node, &[]))
         }
         Command::Resume { node } => {
             let what = format!("resume node {node}");
             let node = session.call(&what, client.resume(v1::ResumeNodeRequest { node })).await?;
-            output::print(format, &node, |node| node_table(node, &[], None))
+            output::print(format, &node, |node| node_table(node, &[]))
         }
     }
 }
 
 fn memory(node: &v1::Node) -> String {
     let reserved = output::size(node.memory_reserved_bytes);
-    format!("{reserved} of {}", output::size(node.memory_bytes))
+    let offered = node.memory_bytes.saturating_sub(node.extra_reserve_bytes);
+    format!("{reserved} of {}", output::size(offered))
 }
 
 fn memory_used(usage: &v1::ResourceUsage) -> String {
@@ -274,15 +272,9 @@ struct Shown {
     events: Vec<Event>,
 }
 
-/// `reserved_memory` of the node's document. `None`: it is not set, or cannot be read.
-async fn host_reserve(session: &Session, node: &str) -> Option<ByteSize> {
-    let key = keys::node_document(&node.parse::<Name>().ok()?);
-    let file = Files::new(session).get(&key, Read::Stale).await.ok()?.0?;
-    toml::from_str::<NodeDocument>(std::str::from_utf8(&file.content).ok()?).ok()?.reserved_memory
-}
-
-fn node_table(node: &v1::Node, events: &[String], reserve: Option<ByteSize>) -> String {
-    let reserve = reserve.map(|it| format!("{} besides the agent's own", output::size(it.0)));
+fn node_table(node: &v1::Node, events: &[String]) -> String {
+    let reserve = Some(node.extra_reserve_bytes).filter(|bytes| *bytes > 0);
+    let reserve = reserve.map(|it| format!("{} besides the agent's own", output::size(it)));
     let [cpu_used, disk_io, network_io, uptime] = usage::fields(node.usage.as_ref(), node.cpus);
     let overcommit = Some(node.memory_overcommit).filter(|percent| *percent > 100);
     output::fields([

@@ -159,6 +159,8 @@ fn cells(row: &Row) -> [String; 9] {
     let known = |text: &dyn Fn(&ResourceUsage) -> String| {
         row.usage.as_ref().map_or_else(|| "-".to_owned(), text)
     };
+    // A node's use includes the host's, so it can exceed `memory_bytes`.
+    let total_bytes = row.usage.map(|it| it.memory_total_bytes).filter(|bytes| *bytes > 0);
     [
         row.name.clone(),
         row.node.as_ref().unwrap_or(&row.state).clone(),
@@ -166,7 +168,7 @@ fn cells(row: &Row) -> [String; 9] {
         format!(
             "{}/{}",
             known(&|it| usage::short(it.memory_used_bytes)),
-            usage::short(row.memory_bytes)
+            usage::short(total_bytes.unwrap_or(row.memory_bytes))
         ),
         known(&|it| usage::short(it.disk_read_bytes_s)),
         known(&|it| usage::short(it.disk_written_bytes_s)),
@@ -179,6 +181,18 @@ fn cells(row: &Row) -> [String; 9] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_nodes_use_is_shown_against_all_its_memory_if_it_reports_that() {
+        for (memory_total_bytes, shown) in [(8 << 30, 8 << 30), (0, 6 << 30)] {
+            let usage = Some(ResourceUsage { memory_total_bytes, ..ResourceUsage::default() });
+            let node = v1::Node { memory_bytes: 6 << 30, usage, ..v1::Node::default() };
+            let screen = screen(vec![node], Vec::new(), Sort::Name, 1);
+            let [_, _, _, memory, ..] = cells(&screen.nodes[0]);
+            assert!(memory.ends_with(&format!("/{}", usage::short(shown))), "{memory}");
+            assert_eq!(screen.nodes[0].memory_bytes, 6 << 30);
+        }
+    }
 
     #[test]
     fn running_vms_are_sorted_and_limited() {

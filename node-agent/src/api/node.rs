@@ -256,14 +256,14 @@ async fn list(node: &Node) -> Result<Vec<proto::v1::Node>, Failure> {
         let (missing, shortage) = (told.missing_reserve_bytes, shortages.get(&id).copied());
         let of_memory = troubles::of_memory(&member.name, missing, said.reserved_memory, shortage);
         troubles.extend(of_memory.into_iter().map(|(cause, remedy)| format!("{cause}: {remedy}")));
-        let memory_bytes = record.as_ref().map_or(told.memory_bytes, |record| record.memory_bytes);
         proto::v1::Node {
             node_id: id.0,
             name: member.name,
             state: state.node_state(&observations, id).word().to_owned(),
             api_address: member.api_address,
             cpus: record.as_ref().map_or(told.cpus, |record| record.cpus),
-            memory_bytes: memory_bytes.saturating_sub(said.reserved_memory.unwrap_or_default().0),
+            memory_bytes: record.as_ref().map_or(told.memory_bytes, |record| record.memory_bytes),
+            extra_reserve_bytes: said.reserved_memory.unwrap_or_default().0,
             memory_reserved_bytes: owned()
                 .filter(|(_, p)| reserves(&p.value))
                 .map(|(name, p)| rules.overhead(name).needs_bytes(p.value.memory_bytes))

@@ -45,10 +45,12 @@ impl Rates {
 /// The counters of this machine, without rates.
 pub fn machine() -> ResourceUsage {
     let available_bytes = hardware::memory_available_bytes();
+    let memory_total_bytes = hardware::memory_total_bytes();
     let mut usage = ResourceUsage {
         uptime_s: super::clock::boottime_ns() / 1_000_000_000,
         cpu_time_ms: busy_ms(&text(Path::new("/proc/stat"))),
-        memory_used_bytes: hardware::memory_total_bytes().saturating_sub(available_bytes),
+        memory_used_bytes: memory_total_bytes.saturating_sub(available_bytes),
+        memory_total_bytes,
         ksm_saved_bytes: number(&Path::new(ksm::SYSFS).join("pages_sharing")) * PAGE_BYTES,
         ..ResourceUsage::default()
     };

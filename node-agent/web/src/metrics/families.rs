@@ -26,7 +26,10 @@ const USAGE: &[Row<ResourceUsage>] = &[
 const NODE: &[Row<NodeMeasurement>] = &[
     ("leader", "Whether the node leads the cluster.", |it| Some(it.leader.into())),
     ("cpus", "Logical CPUs.", |it| Some(Whole(it.cpus.into()))),
-    ("memory_bytes", "Installed memory.", |it| Some(Whole(it.memory_bytes))),
+    ("memory_bytes", "Memory offered to VMs, with overcommit.", |it| Some(Whole(it.memory_bytes))),
+    ("memory_total_bytes", "All memory, including the host's.", |it| {
+        Some(it.usage?.memory_total_bytes).filter(|bytes| *bytes > 0).map(Whole)
+    }),
     ("lease_age_seconds", "Time since its last heartbeat.", |it| it.lease_age_ms.map(Thousandths)),
     ("lease_margin_seconds", "Least time left of its lease in the last 5 minutes.", |it| {
         it.lease_margin_ms.map(Thousandths)

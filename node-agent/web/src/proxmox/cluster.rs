@@ -79,10 +79,11 @@ fn node_entry(call: &Call, node: &Node) -> Value {
         "fencing" | "fenced" => "fence",
         other => other,
     };
+    let total_bytes = node.usage.map(|usage| usage.memory_total_bytes).filter(|bytes| *bytes > 0);
     without_nulls(json!({
         "id": format!("node/{}", node.name), "type": "node", "node": node.name, "level": "",
         "status": if is_online(call, node) { "online" } else { "offline" }, "hastate": state,
-        "maxcpu": node.cpus, "maxmem": node.memory_bytes,
+        "maxcpu": node.cpus, "maxmem": total_bytes.unwrap_or(node.memory_bytes),
         "cpu": node.usage.map(|usage| vms::load(&usage, node.cpus)),
         "mem": node.usage.map(|usage| usage.memory_used_bytes),
         "uptime": node.usage.map(|usage| usage.uptime_s),

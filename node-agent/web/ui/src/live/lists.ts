@@ -47,6 +47,12 @@ export const useVms = (everyMs?: number) =>
 export const useNodes = (everyMs?: number) =>
   useResource<ListNodesResponse>(can("Nodes.List") && "/nodes", { everyMs });
 
+/** What a node's memory use is a share of. A node that is silent or of an older release does not report its total. */
+export const totalMemory = (node: Node) => node.usage?.memory_total_bytes || node.memory_bytes;
+
+/** The memory that a node offers to VMs, before overcommit. */
+export const offeredMemory = (node: Node) => Math.max(0, node.memory_bytes - node.extra_reserve_bytes);
+
 /** Without a quorum even the node that serves this page is "unknown", so only an earlier fencing counts. */
 export const isDown = ({ state }: Node) =>
   state === "fenced" || (!readOnly.value && (state === "unknown" || state === "fencing"));

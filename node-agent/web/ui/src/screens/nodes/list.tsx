@@ -8,7 +8,7 @@ import { Loaded } from "../../components/states";
 import { Badge, Meter } from "../../components/status";
 import { Table, type Column } from "../../components/table";
 import { bytes, duration } from "../../format";
-import { USAGE_MS, useNodes } from "../../live/lists";
+import { totalMemory, USAGE_MS, useNodes } from "../../live/lists";
 import { useResource } from "../../live/resource";
 import { joinNode, nodeActions } from "./actions";
 import { shutDownCluster } from "./shutdown";
@@ -45,13 +45,13 @@ const COLUMNS: Column<Node>[] = [
     title: "Memory",
     width: "22%",
     wideOnly: true,
-    cell: ({ name, usage, memory_bytes: total }) =>
-      usage ? (
+    cell: (node) =>
+      node.usage ? (
         <Meter
-          label={`Memory of ${name}`}
-          value={usage.memory_used_bytes}
-          max={total}
-          text={`${bytes(usage.memory_used_bytes)} of ${bytes(total)}`}
+          label={`Memory of ${node.name}`}
+          value={node.usage.memory_used_bytes}
+          max={totalMemory(node)}
+          text={`${bytes(node.usage.memory_used_bytes)} of ${bytes(totalMemory(node))}`}
         />
       ) : (
         "–"

@@ -9,7 +9,16 @@ import { Table, type Column } from "../../components/table";
 import { UsageGraphs } from "../../components/usage";
 import { bytes, capitalize, duration, percent, plural } from "../../format";
 import { useDocument } from "../../live/documents";
-import { isDown, USAGE_MS, useHa, useMarkedVms, useVms, type VmSummary } from "../../live/lists";
+import {
+  isDown,
+  offeredMemory,
+  totalMemory,
+  USAGE_MS,
+  useHa,
+  useMarkedVms,
+  useVms,
+  type VmSummary,
+} from "../../live/lists";
 import { useResource } from "../../live/resource";
 import { can } from "../../session";
 import { FirewallTab } from "../firewall/rules";
@@ -83,10 +92,11 @@ interface FencingLevel {
 const KVM: Record<string, string | undefined> = { svm: "AMD-V", vmx: "Intel VT-x", pvm: "PVM", none: "None" };
 
 function Summary({ node }: { node: Node }) {
-  const { name, usage, cpus, memory_bytes: memory } = node;
+  const { name, usage, cpus } = node;
+  const memory = totalMemory(node);
   const protection = useHa().data?.nodes.find((it) => it.name === name)?.protection;
   const levels = (useDocument(`nodes/${name}.toml`).data?.value?.fencing ?? []) as FencingLevel[];
-  const assignable = (memory * (node.memory_overcommit || 100)) / 100;
+  const assignable = (offeredMemory(node) * (node.memory_overcommit || 100)) / 100;
   const labels = Object.entries(node.labels).map(([key, value]) => `${key}=${value}`);
   return (
     <>

@@ -5,7 +5,7 @@ import { Stat } from "../../components/layout";
 import { Meter } from "../../components/status";
 import { Table, type Column } from "../../components/table";
 import { bytes, percent, plural, sum } from "../../format";
-import { useMarkedVms, type VmSummary } from "../../live/lists";
+import { totalMemory, useMarkedVms, type VmSummary } from "../../live/lists";
 import { LeaderBadge, NodeState } from "../nodes/state";
 
 export function VmCount({ vms }: { vms?: VmSummary[] }) {
@@ -79,7 +79,7 @@ export function ClusterCapacity({ nodes, pools }: { nodes: Node[]; pools: Pool[]
         href="/nodes"
         format={bytes}
         used={sum(reporting, (node) => node.usage?.memory_used_bytes ?? 0)}
-        total={sum(reporting, (node) => node.memory_bytes)}
+        total={sum(reporting, totalMemory)}
       />
       <Share
         label="Storage"
@@ -133,8 +133,12 @@ const COLUMNS: Column<Node>[] = [
     title: "Memory",
     width: "24%",
     wideOnly: true,
-    cell: ({ name, usage, memory_bytes }) =>
-      usage ? <Meter label={`Memory of ${name}`} value={usage.memory_used_bytes} max={memory_bytes} /> : "–",
+    cell: (node) =>
+      node.usage ? (
+        <Meter label={`Memory of ${node.name}`} value={node.usage.memory_used_bytes} max={totalMemory(node)} />
+      ) : (
+        "–"
+      ),
   },
   { title: "VMs", right: true, cell: (node) => node.vms.length },
 ];

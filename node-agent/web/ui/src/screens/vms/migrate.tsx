@@ -9,7 +9,7 @@ import { CheckField, NumberField, SelectField, type Bound, type Form } from "../
 import { Facts } from "../../components/layout";
 import { Notice } from "../../components/states";
 import { bytes, capitalize, duration } from "../../format";
-import { useNodes, type VmSummary } from "../../live/lists";
+import { offeredMemory, useNodes, type VmSummary } from "../../live/lists";
 import { useResource } from "../../live/resource";
 import { cancel } from "../tasks/task";
 import { Columns, More, useReport } from "./parts";
@@ -38,8 +38,10 @@ const requestOf = (values: Values) => ({
 /** A choice of node, where "" leaves it to the cluster. */
 export function NodeField({ except, ...field }: Bound<string> & { label: string; except?: string }) {
   const nodes = (useNodes().data?.nodes ?? []).filter(({ name }) => name !== except);
-  const options = nodes.map(({ name, state, memory_bytes, memory_reserved_bytes }) => {
-    const free = memory_bytes > 0 && `${bytes(Math.max(0, memory_bytes - memory_reserved_bytes))} of memory free`;
+  const options = nodes.map((node) => {
+    const { name, state, memory_bytes, memory_reserved_bytes } = node;
+    const freeBytes = Math.max(0, offeredMemory(node) - memory_reserved_bytes);
+    const free = memory_bytes > 0 && `${bytes(freeBytes)} of memory free`;
     const note = state === "online" ? free : state;
     return { value: name, label: note ? `${name} (${note})` : name, disabled: state !== "online" };
   });
