@@ -152,7 +152,8 @@ impl Source {
         let disks = self.disks.clone();
         let begin = move || {
             let begun = disks.into_iter().map(|(index, image)| Ok((index, begin(&image)?)));
-            begun.collect::<Result<Copies, StorageError>>()
+            let copies = begun.collect::<Result<Copies, StorageError>>()?;
+            DiskCopy::check_room(copies.iter().map(|(_, copy)| copy)).map(|()| copies)
         };
         let copies = Arc::new(blocking(begin).await??);
         let moment = match self.running {
@@ -431,9 +432,16 @@ fn ended(task: &TaskContext, done: io::Result<()>) -> Result<(), TaskError> {
     done.map_err(|error| match task.cancel().is_cancelled() {
         true => TaskError::Cancelled,
         false => {
-            Failure::new(Reason::CopyFailed, format!("the disks cannot be copied: {error}")).into()
+            Failure::new(copy_reason(&error), format!("the disks cannot be copied: {error}")).into()
         }
     })
+}
+
+/// Tells a block pool that has filled up from other failures of a [`DiskCopy`].
+pub(super) fn copy_reason(error: &io::Error) -> Reason {
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<StorageError>());
+    let is_full = inner.is_some_and(|inner| inner.reason() == Reason::StorageFull);
+    if is_full { Reason::StorageFull } else { Reason::CopyFailed }
 }
 
 /// Does what blocks in a thread of its own.

@@ -141,6 +141,10 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
+    pub(super) fn allocated_bytes(&self) -> Result<Option<u64>> {
+        self.driver.allocated_bytes(&self.key.1)
+    }
+
     pub(crate) fn data_ranges(&self) -> Result<Option<Vec<Range<u64>>>> {
         data_ranges(&*self.driver, &self.key.1, &self.device)
     }

@@ -117,14 +117,21 @@ impl BlockPool {
         let file = File::open(&path).map_err(StorageError::io("opening", &path))?;
         let blank = initial.filter(|initial| initial.head.is_empty());
         let data_bytes = file.metadata().ok().map(|found| found.blocks().saturating_mul(512));
-        let staged =
-            self.stage(name, size_bytes.max(blank.map_or(0, |it| it.size_bytes)), data_bytes)?;
+        let capacity_bytes = size_bytes.max(blank.map_or(0, |it| it.size_bytes));
+        let room = self.room_for(name, capacity_bytes, data_bytes)?;
+        let staged = self.stage(name, capacity_bytes, data_bytes)?;
         let image = self.context.reference(name);
         tracing::info!(%image, "copying the imported file to a volume");
-        let copied = copy_in_use(&file, staged.file(), size_bytes, true, &mut |_| Ok(()));
+        let copied = copy_in_use(&file, staged.file(), size_bytes, true, &mut |bytes| {
+            room.count(bytes);
+            room.check(staged.file())
+        });
         // The commit syncs too, but a long sync must not come between the check and the commit.
         let synced = copied.and_then(|()| staged.file().sync_all());
-        synced.map_err(StorageError::io("creating the volume", image.clone()))?;
+        synced.map_err(|error| {
+            let failed = StorageError::io("creating the volume", image.clone());
+            error.downcast::<StorageError>().unwrap_or_else(failed)
+        })?;
         if self.files.identity(name)?.as_ref() != Some(&identity) {
             let message = format!(
                 "image `{image}` was deleted or replaced while it was copied to a volume: check \

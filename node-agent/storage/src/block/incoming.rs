@@ -7,26 +7,21 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
 
 use nix::sys::stat::{Mode, SFlag, mknod};
-use proto_internal::Reason;
 use proto_types::Name;
 use proto_types::record::PoolKind;
 use uuid::Uuid;
 
-use super::{BlockPool, Context, Hint, activation};
+use super::{BlockPool, Context, Hint, Room, activation};
 use crate::directory::clear;
-use crate::thin::ThinPool;
-use crate::{Copied, Creator, Staged, StorageError, space};
+use crate::{Copied, Creator, Staged, StorageError};
 
 type Result<T> = std::result::Result<T, StorageError>;
 
 /// The unit in which written ranges are remembered and copied.
 const PIECE: usize = 4 << 20;
 const PIECE_BYTES: u64 = PIECE as u64;
-/// A thin pool grows this far ahead of the writes.
-const AHEAD_BYTES: u64 = 256 << 20;
 
 /// A VM's disk that is to be created in a block pool.
 #[derive(Debug, Clone)]
@@ -64,7 +59,7 @@ impl VolumeTarget {
     /// Fails if this much data would take the space that the pool keeps for running VMs.
     pub fn check_room(&self, data_bytes: u64) -> Result<()> {
         activation::activate(&self.pool.context)?;
-        self.spare_bytes(data_bytes).map(drop)
+        self.pool.spare_bytes(&self.name, data_bytes).map(drop)
     }
 
     fn stage(
@@ -75,13 +70,11 @@ impl VolumeTarget {
     ) -> Result<Staged> {
         activation::activate(&self.pool.context)?;
         self.pool.check_vacant(&self.name)?;
-        self.spare_bytes(data_bytes.unwrap_or(0))?;
         let capacity_bytes = capacity_bytes.div_ceil(512).saturating_mul(512);
+        let room = self.pool.room_for(&self.name, capacity_bytes, data_bytes)?;
         let volume = self.pool.stage(&self.name, capacity_bytes, data_bytes)?;
-        let state =
-            State { size_bytes, written: Some(BTreeSet::new()), checked: None, spare_bytes: 0 };
-        let incoming =
-            Incoming { volume, target: self.clone(), capacity_bytes, state: Mutex::new(state) };
+        let state = Mutex::new(State { size_bytes, written: Some(BTreeSet::new()) });
+        let incoming = Incoming { volume, target: self.clone(), capacity_bytes, room, state };
         let staged =
             reopen(incoming.volume.file()).and_then(|file| Staged::of_volume(file, incoming));
         staged.map_err(StorageError::io("opening", self.image()))
@@ -120,40 +113,6 @@ impl VolumeTarget {
     fn image(&self) -> String {
         self.pool.context.reference(&self.name)
     }
-
-    /// What can be written before the pool's guests are paused. Fails unless that exceeds `needed_bytes`.
-    fn spare_bytes(&self, needed_bytes: u64) -> Result<u64> {
-        let spec = &self.pool.context.spec;
-        let is_thick = spec.kind == PoolKind::Lvm
-            || spec.kind == PoolKind::Replicated && spec.vg.is_some() && !spec.is_thin();
-        if is_thick {
-            // The driver allocates the whole volume, or refuses it.
-            return Ok(u64::MAX);
-        }
-        let usage = self.pool.driver.usage()?;
-        if spec.kind == PoolKind::Rbd && usage.capacity_bytes == 0 {
-            // Ceph reports no space without a manager.
-            return Ok(u64::MAX);
-        }
-        // The extra quarter takes what is written between two checks.
-        let kept = space::watermark_bytes(usage.capacity_bytes) / 4 * 5;
-        let spare = usage.free_bytes.saturating_sub(kept);
-        if spare > needed_bytes {
-            return Ok(spare);
-        }
-        let needs = match needed_bytes.div_ceil(1 << 20) {
-            0 => String::new(),
-            mib => format!("it needs up to {mib} MiB, and "),
-        };
-        let message = format!(
-            "disk `{}` does not fit: {needs}the pool has {} MiB free, of which {} MiB are kept for \
-             running VMs; free some space or choose another pool",
-            self.image(),
-            usage.free_bytes >> 20,
-            kept >> 20
-        );
-        Err(StorageError::refused(Reason::StorageFull, message))
-    }
 }
 
 /// Opens a device through a node without a name. A converter can be given that node, while the one
@@ -175,6 +134,7 @@ pub(crate) struct Incoming {
     volume: Box<dyn super::Staged>,
     target: VolumeTarget,
     capacity_bytes: u64,
+    room: Room,
     state: Mutex<State>,
 }
 
@@ -184,9 +144,6 @@ struct State {
     size_bytes: u64,
     /// The numbers of the pieces with data. `None`: unknown.
     written: Option<BTreeSet<u64>>,
-    checked: Option<Instant>,
-    /// What is left of the room that the last check found.
-    spare_bytes: u64,
 }
 
 impl Incoming {
@@ -210,7 +167,7 @@ impl Incoming {
     pub(crate) fn before_write(&self, offset: u64, length: u64) -> io::Result<()> {
         let (mut state, end) = (self.state(), offset.saturating_add(length));
         state.check_end(end)?;
-        state.spare_bytes = state.spare_bytes.saturating_sub(length);
+        self.room.count(length);
         if let Some(written) = &mut state.written {
             written.extend(offset / PIECE_BYTES..end.div_ceil(PIECE_BYTES));
         }
@@ -230,22 +187,7 @@ impl Incoming {
     }
 
     pub(crate) fn check_room(&self) -> io::Result<()> {
-        let (mut state, context) = (self.state(), &self.target.pool.context);
-        // The other drivers start a program to measure their space.
-        let pause_ms = if context.spec.kind == PoolKind::Replicated { 100 } else { 1000 };
-        let pause = Duration::from_millis(pause_ms);
-        if state.spare_bytes > 0 && state.checked.is_some_and(|at| at.elapsed() < pause) {
-            return Ok(());
-        }
-        // Data takes space only when it leaves the page cache.
-        self.volume.file().sync_data()?;
-        let spare = self.target.spare_bytes(0).map_err(io::Error::other)?;
-        if context.spec.is_thin() {
-            let ahead = AHEAD_BYTES.min(spare).min(self.capacity_bytes);
-            ThinPool::of(context).make_room(ahead).map_err(io::Error::other)?;
-        }
-        (state.checked, state.spare_bytes) = (Some(Instant::now()), spare);
-        Ok(())
+        self.room.check(self.volume.file())
     }
 }
 

@@ -19,6 +19,9 @@ mod files;
 mod incoming;
 mod pool;
 mod program;
+mod room;
+#[cfg(test)]
+mod room_tests;
 mod snapshots;
 #[cfg(test)]
 mod test_driver;
@@ -36,3 +39,4 @@ pub(super) use incoming::Incoming;
 pub use incoming::VolumeTarget;
 pub(super) use pool::{BlockPool, ByRecord};
 pub use program::{Finished, Program, load_module};
+pub(super) use room::Room;

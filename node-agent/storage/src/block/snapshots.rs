@@ -39,9 +39,13 @@ fn open_attached(hold: Hold, write: bool) -> Result<OpenDisk> {
 impl BlockPool {
     fn copy_to_volume(&self, disk: OpenDisk, name: &str) -> Result<DiskCopy> {
         let data_bytes = disk.data_bytes();
-        let staged = self.stage(name, disk.size_bytes, data_bytes)?;
+        // ZFS knows how much data a volume has, but not where.
+        let needed_bytes = data_bytes.or_else(|| disk.hold.as_ref()?.allocated_bytes().ok()?);
+        let room = self.room_for(name, disk.size_bytes, needed_bytes)?;
+        let staged = self.stage(name, disk.size_bytes, needed_bytes)?;
         let copy = staged.file().try_clone().map_err(StorageError::io("opening", name))?;
-        Ok(DiskCopy::of(disk, Some(copy), data_bytes).then(Box::new(NewVolume(Some(staged)))))
+        let copy = DiskCopy::of(disk, Some(copy), data_bytes).within(room);
+        Ok(copy.then(Box::new(NewVolume(Some(staged)))))
     }
 
     fn native(&self, disk: OpenDisk, name: &str, tag: &str, clone: Option<&str>) -> DiskCopy {

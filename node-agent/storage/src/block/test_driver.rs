@@ -19,6 +19,8 @@ pub(super) struct FileDriver {
     pub(super) attaches: Mutex<Vec<(String, Role)>>,
     /// What `data_ranges` answers.
     pub(super) ranges: Mutex<Option<Vec<Range<u64>>>>,
+    /// Of a capacity of 1 GiB.
+    pub(super) free_bytes: Mutex<u64>,
     /// The operation that fails: `activate`, `attach` or `commit`.
     pub(super) failing: Arc<Mutex<&'static str>>,
     pub(super) hook: Mutex<Option<Hook>>,
@@ -55,6 +57,7 @@ impl FileDriver {
             mode,
             attaches,
             ranges: Mutex::default(),
+            free_bytes: Mutex::new(1 << 30),
             failing,
             hook: Mutex::default(),
         });
@@ -112,7 +115,7 @@ impl BlockDriver for FileDriver {
     }
 
     fn usage(&self) -> Result<PoolUsage> {
-        Ok(PoolUsage { capacity_bytes: 1 << 30, free_bytes: 1 << 30 })
+        Ok(PoolUsage { capacity_bytes: 1 << 30, free_bytes: *self.free_bytes.lock().unwrap() })
     }
 
     fn volumes(&self) -> Result<Vec<Volume>> {

@@ -23,7 +23,7 @@ pub(super) const SIZE: u64 = 8 << 20;
 /// A block pool, and the `local-dir` pool `dir`.
 pub(super) struct Site {
     context: Context,
-    driver: Arc<FileDriver>,
+    pub(super) driver: Arc<FileDriver>,
     /// Without a user.
     pub(super) pools: Pools,
     pub(super) owner: Pools,

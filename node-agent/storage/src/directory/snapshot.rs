@@ -18,6 +18,7 @@ use vmm_core::virtio::{Image, open_undelegated};
 
 use super::unfinished::{Unfinished, hidden, snapshot_path};
 use super::{Directory, Import, MemoryCopy, memory, open_file, sparse};
+use crate::block::Room;
 use crate::driver::{OpenDisk, Restore, Sequel, Snapshots, Volumes};
 use crate::{ImageKind, StorageError};
 
@@ -48,6 +49,8 @@ pub struct DiskCopy {
     blank: AtomicBool,
     /// `None`: the copy is not a file in a directory.
     becomes: Option<Becomes>,
+    /// `None`: the copy is not a new volume.
+    room: Option<Box<Room>>,
     sequel: Option<Box<dyn Sequel>>,
 }
 
@@ -211,7 +214,17 @@ impl DiskCopy {
     /// `copy` reads as zeros and has the disk's size. Without one, the sequel makes the copy.
     pub(crate) fn of(disk: OpenDisk, copy: Option<File>, data_bytes: Option<u64>) -> Self {
         let size_bytes = disk.size_bytes;
-        Self { disk, copy, size_bytes, data_bytes, blank: true.into(), becomes: None, sequel: None }
+        let blank = true.into();
+        Self { disk, copy, size_bytes, data_bytes, blank, becomes: None, room: None, sequel: None }
+    }
+
+    pub(crate) fn within(self, room: Room) -> Self {
+        Self { room: Some(Box::new(room)), ..self }
+    }
+
+    /// Fails if copies that have not begun do not fit their block pools together.
+    pub fn check_room<'a>(copies: impl Iterator<Item = &'a Self>) -> Result<(), StorageError> {
+        Room::check_together(copies.filter_map(|copy| copy.room.as_deref()))
     }
 
     pub(crate) fn then(self, sequel: Box<dyn Sequel>) -> Self {
@@ -243,8 +256,20 @@ impl DiskCopy {
     /// # Errors
     /// Where it would fill the pool, which others write to as well; the system's, and `copied`'s.
     pub fn copy_all(&self, copied: Copied<'_>) -> io::Result<()> {
-        let (disk, Some(copy)) = (&self.disk.file, &self.copy) else { return Ok(()) };
-        // The driver of a new volume has checked its pool's space.
+        let Some(copy) = &self.copy else { return Ok(()) };
+        let Some(room) = &self.room else { return self.fill(copy, copied) };
+        self.fill(copy, &mut |bytes| {
+            room.count(bytes);
+            room.check(copy)?;
+            copied(bytes)
+        })?;
+        // The checks for the next disk must see all of this one.
+        copy.sync_data()
+    }
+
+    fn fill(&self, copy: &File, copied: Copied<'_>) -> io::Result<()> {
+        let disk = &self.disk.file;
+        // A new volume has its `room` instead.
         let free = if self.becomes.is_none() { u64::MAX } else { free_bytes(copy)? };
         let check_room = |needed: u64| {
             if needed <= free / 10 * 9 {
@@ -290,7 +315,15 @@ impl DiskCopy {
         let Some(copy) = &self.copy else { return Ok(()) };
         let end = offset.saturating_add(length).min(self.keep_up(copy)?);
         self.blank.store(false, Ordering::Release);
-        copy_range(&self.disk.file, copy, offset, end, false, copied)
+        copy_range(&self.disk.file, copy, offset, end, false, &mut |bytes| {
+            // The guest may be paused for this, so the pool is measured only when it must be.
+            if let Some(room) = &self.room
+                && room.count(bytes)
+            {
+                room.check(copy)?;
+            }
+            copied(bytes)
+        })
     }
 
     /// Makes what was copied so far durable.

@@ -17,6 +17,7 @@ use crate::images::{
 };
 use crate::operation::Operation;
 use crate::storage::{ImageKind, StorageError};
+use crate::vms::copying::copy_reason;
 
 pub(super) struct Media<'a> {
     pub(super) plan: &'a Plan,
@@ -129,7 +130,7 @@ impl Media<'_> {
         let copy = pools.begin_clone(image, &self.plan.disk_image(), ImageKind::Disk)?;
         let failed = |error: io::Error| {
             let cause = format!("cannot copy image `{image}`: {error}");
-            self.progress.check().err().unwrap_or_else(|| Failure::new(Reason::CopyFailed, cause))
+            self.progress.check().err().unwrap_or_else(|| Failure::new(copy_reason(&error), cause))
         };
         if !copy.share().map_err(failed)? {
             let (mut done, total) = (0, copy.used_bytes());

@@ -1,0 +1,98 @@
+//! Copies into a thin pool leave the space that its guests need.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+use proto_internal::Reason;
+
+use super::SnapshotMode;
+use super::test_driver::Hook;
+use super::tests::{SIZE, Site, byte_at, with_site};
+use crate::{DiskCopy, ImageKind, StorageError};
+
+/// The test driver's watermark, and a quarter of it.
+const KEPT: u64 = 80 << 20;
+const DATA: usize = 4 << 20;
+
+fn leave(site: &Site, spare_bytes: u64) {
+    *site.driver.free_bytes.lock().unwrap() = KEPT + spare_bytes;
+}
+
+/// Creates `dir/a`, a disk of 2 TiB with [`DATA`] bytes of sevens.
+fn sparse_source(site: &Site) {
+    let path = site.pools.create_disk("dir/a", 2 << 40).unwrap();
+    let file = File::options().write(true).open(path).unwrap();
+    file.write_all_at(&vec![7; DATA], 1 << 40).unwrap();
+}
+
+fn begin(site: &Site, from: &str, to: &str) -> Result<DiskCopy, StorageError> {
+    site.owner.begin_clone(from, &site.image(to), ImageKind::Disk)
+}
+
+#[tokio::test]
+async fn a_full_clone_needs_room_for_its_data_and_a_linked_one_needs_none() {
+    with_site("lvm-thin", SnapshotMode::Native, |site| {
+        sparse_source(site);
+        site.owner.ensure_disk(&site.image("small"), SIZE).unwrap();
+        leave(site, 2 << 20);
+        let refused = begin(site, "dir/a", "b").unwrap_err();
+        assert_eq!(refused.reason(), Reason::StorageFull, "{refused}");
+        assert!(site.driver.names("staged").is_empty());
+
+        leave(site, 6 << 20);
+        let [first, second] = ["b", "c"].map(|name| begin(site, "dir/a", name).unwrap());
+        let together = DiskCopy::check_room([&first, &second].into_iter());
+        assert_eq!(together.unwrap_err().reason(), Reason::StorageFull);
+        first.copy_all(&mut |_| Ok(())).unwrap();
+        first.commit().unwrap();
+        assert_eq!(byte_at(&site.driver.path("volumes", "b"), 1 << 40), 7);
+
+        leave(site, 0);
+        begin(site, &site.image("small"), "linked").unwrap().commit().unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_clone_ends_when_others_fill_its_pool() {
+    with_site("lvm-thin", SnapshotMode::Native, |site| {
+        sparse_source(site);
+        let copy = begin(site, "dir/a", "b").unwrap();
+        leave(site, 1 << 20);
+        let mut done = 0;
+        let all = copy.copy_all(&mut |bytes| {
+            done += bytes;
+            leave(site, 0);
+            Ok(())
+        });
+        assert_eq!(done, 1 << 20);
+        let again = copy.copy(1 << 40, 4096, &mut |_| Ok(()));
+        for ended in [all, again] {
+            let error = ended.unwrap_err().downcast::<StorageError>().unwrap();
+            assert_eq!(error.reason(), Reason::StorageFull, "{error}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_imported_disk_stays_a_file_while_its_data_does_not_fit() {
+    with_site("lvm-thin", SnapshotMode::Native, |site| {
+        site.import("a");
+        let disk = site.disk("a", "");
+        leave(site, 512);
+        assert_eq!(site.owner.boot_disk(&disk).unwrap_err().reason(), Reason::StorageFull);
+
+        leave(site, SIZE);
+        let driver = Arc::clone(&site.driver);
+        let fill = move || *driver.free_bytes.lock().unwrap() = KEPT;
+        *site.driver.hook.lock().unwrap() = Some(Hook("stage", Box::new(fill)));
+        assert_eq!(site.owner.boot_disk(&disk).unwrap_err().reason(), Reason::StorageFull);
+        assert!(site.driver.names("volumes").is_empty() && site.driver.names("staged").is_empty());
+
+        leave(site, SIZE);
+        assert_eq!(byte_at(&site.owner.boot_disk(&disk).unwrap(), 1 << 20), 7);
+    })
+    .await;
+}
