@@ -24,7 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Api, parse_name, transfer};
 use crate::access::Caller;
-use crate::documents::image_locks::ImageLock;
+use crate::documents::image_locks::{ImageLock, while_locked};
 use crate::documents::limited::Closed;
 use crate::documents::{Documents, definitions, pools};
 use crate::failure::Failure;
@@ -385,12 +385,16 @@ impl Storage for Api {
             return answer.map_err(|status| peers.unreachable(host, &status));
         }
         let pools = Pools::of(&document, node.cluster());
-        let lock = lock_unused(&node, &reference).await?;
+        let (image, runtime) = (reference.clone(), Handle::current());
         // The thread keeps the lock if the caller goes away.
-        let delete = move || (pools.open(&pool).and_then(|it| it.delete(&message.name)), lock);
-        let (deleted, lock) = tokio::task::spawn_blocking(delete).await.map_err(Failure::from)?;
-        lock.release().await;
-        deleted.map_err(Failure::from)?;
+        let delete = move || {
+            let lock =
+                |image: &str| runtime.block_on(lock_unused(&node, image)).map_err(Failure::from);
+            while_locked(&image, lock, |confirm| {
+                pools.open(&pool)?.delete_confirmed(&message.name, confirm)
+            })
+        };
+        tokio::task::spawn_blocking(delete).await.map_err(Failure::from)??;
         tracing::info!(image = %reference, user = %caller.user, "deleted");
         Ok(Response::new(DeleteImageResponse {}))
     }

@@ -20,8 +20,8 @@ use super::block::{ByRecord, Hold};
 use super::directory::{LocalDir, SharedDir};
 use super::mounted::Mounted;
 use super::{
-    Arrival, Copied, Creator, DiskCopy, DiskRestore, ImageInfo, ImageKind, Import, MemoryCopy,
-    PoolUsage, StorageError, Transit,
+    Arrival, Confirm, Copied, Creator, DiskCopy, DiskRestore, ImageInfo, ImageKind, Import,
+    MemoryCopy, PoolUsage, StorageError, Transit,
 };
 
 type Result<T> = std::result::Result<T, StorageError>;
@@ -86,6 +86,7 @@ pub(crate) trait Volumes: Disks + Snapshots + Transfers + Debug + Send + Sync {
         staged: super::Staged,
         kind: &str,
         sha256: String,
+        confirm: Confirm<'_>,
     ) -> Result<ImageInfo>;
 
     /// Creates a scratch file that an upload can take over.
@@ -95,7 +96,11 @@ pub(crate) trait Volumes: Disks + Snapshots + Transfers + Debug + Send + Sync {
     fn images(&self, wanted: &dyn Fn(&str) -> bool) -> Result<Vec<ImageInfo>>;
 
     /// Deletes a volume.
-    fn delete(&self, name: &str) -> Result<()>;
+    fn delete(&self, name: &str) -> Result<()> {
+        self.delete_confirmed(name, &mut || Ok(()))
+    }
+
+    fn delete_confirmed(&self, name: &str, confirm: Confirm<'_>) -> Result<()>;
 
     /// Deletes a volume if `creator` created it. Returns whether it did.
     fn discard(&self, name: &str, creator: Creator) -> Result<bool>;

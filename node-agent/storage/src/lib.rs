@@ -44,7 +44,7 @@ pub use local_pools::LocalPools;
 pub use opened::OpenImage;
 pub use outage::{LateWrites, Resume};
 pub use own_directories::{AGENT_CONFIG, POOLS, check_pool_path, hide_own_files};
-pub use pool::{Pool, PoolUsage};
+pub use pool::{Confirm, Pool, PoolUsage};
 pub use pools::Pools;
 pub use transit::{Arrival, Transit};
 pub use uses::{ImageShared, ImageUse, check_sharing, image_uses};

@@ -18,6 +18,10 @@ pub struct PoolUsage {
     pub free_bytes: u64,
 }
 
+/// Called once, after all preparations and right before an image is deleted or replaced. After an
+/// error the image is unchanged.
+pub type Confirm<'a> = &'a mut dyn FnMut() -> Result<(), StorageError>;
+
 /// A pool that its driver has opened on this node.
 #[derive(Debug, Clone)]
 pub struct Pool {
@@ -126,8 +130,9 @@ impl Pool {
         staged: super::Staged,
         kind: &str,
         sha256: String,
+        confirm: Confirm<'_>,
     ) -> Result<ImageInfo, StorageError> {
-        self.volumes.replace(image, staged, kind, sha256)
+        self.volumes.replace(image, staged, kind, sha256, confirm)
     }
 
     /// Creates a scratch file for `Import::commit_staged`.
@@ -157,6 +162,11 @@ impl Pool {
     /// [`StorageError::MissingImage`], or the system's.
     pub fn delete(&self, image: &str) -> Result<(), StorageError> {
         self.volumes.delete(image)
+    }
+
+    /// As [`Pool::delete`], if `confirm` succeeds.
+    pub fn delete_confirmed(&self, image: &str, confirm: Confirm<'_>) -> Result<(), StorageError> {
+        self.volumes.delete_confirmed(image, confirm)
     }
 
     /// Space of the file system below.

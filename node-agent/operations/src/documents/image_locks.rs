@@ -4,6 +4,9 @@
 //! that image's lock record. A copy records its operation, and then reads the lock. So one side
 //! always sees the other. Holders do not exclude each other. Below feature level 2 nothing is locked.
 //!
+//! A lock expires, and that does not stop its holder. So it is taken only when the storage is ready for
+//! the destructive step, and a holder that then stalls gives up. See [`while_locked`].
+//!
 //! A record outlives its locks, so that a commit also notices a lock that has come and gone. Images
 //! share a fixed number of records.
 
@@ -13,6 +16,7 @@ use std::time::Duration;
 use cluster::{Consistency, StoreError, Txn};
 use proto::{Level, Reason, Revision};
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use uuid::Uuid;
@@ -20,13 +24,15 @@ use uuid::Uuid;
 use super::Rejection;
 use super::plan::{Plan, Present, extend};
 use crate::failure::Failure;
-use crate::host::clock::unix_ms;
-use crate::storage::image_uses;
+use crate::host::clock::{boottime_ns, unix_ms};
+use crate::storage::{Confirm, StorageError, image_uses};
 use crate::store::{Store, json};
 
 /// The lock of an agent that has crashed ends after this time.
 const VALID_MS: u64 = 60_000;
 const RENEW_EVERY: Duration = Duration::from_secs(15);
+/// The oldest lock with which a change begins. The rest of its time is for that change, and for clocks that differ.
+const FRESH_NS: u64 = VALID_MS / 2 * 1_000_000;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Entry {
@@ -81,18 +87,25 @@ fn refuse_locked(entries: &[Entry], image: &str) -> Result<(), Failure> {
 
 /// The lock of one image. If it is dropped, it is released in the background.
 #[derive(Debug)]
-pub struct ImageLock(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+pub struct ImageLock {
+    /// [`boottime_ns`] before the lock was written.
+    taken_ns: u64,
+    keeper: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+}
 
 impl ImageLock {
     /// The caller checks afterwards that the image is unused.
     pub async fn take(store: &Store, image: &str) -> Result<Self, Failure> {
+        let taken_ns = boottime_ns();
         if store.cluster().level() < Level::TWO {
-            return Ok(Self(None));
+            return Ok(Self { taken_ns, keeper: None });
         }
         let id = Uuid::new_v4();
         match write(store, image, id, true).await {
             // A deletion may be the only way to free space, and a full store accepts no new VM.
-            Err(failure) if failure.reason() == Reason::StoreFull => return Ok(Self(None)),
+            Err(failure) if failure.reason() == Reason::StoreFull => {
+                return Ok(Self { taken_ns, keeper: None });
+            }
             written => written?,
         }
         let (store, image) = (store.clone(), image.to_owned());
@@ -106,15 +119,50 @@ impl ImageLock {
                 }
             }
         });
-        Ok(Self(Some((stop, keeper))))
+        Ok(Self { taken_ns, keeper: Some((stop, keeper)) })
+    }
+
+    /// Renewals do not count: the lock may have expired between two of them.
+    fn check_fresh(&self, image: &str) -> Result<(), Failure> {
+        let age_ns = boottime_ns().saturating_sub(self.taken_ns);
+        if age_ns < FRESH_NS {
+            return Ok(());
+        }
+        let cause = format!(
+            "image `{image}` was not changed, because its lock may have expired while this node \
+             stalled for {} s",
+            age_ns / 1_000_000_000
+        );
+        Err(Failure::new(Reason::Conflict, cause).with_remedy("try again"))
     }
 
     pub async fn release(self) {
-        let Some((stop, keeper)) = self.0 else { return };
+        let Some((stop, keeper)) = self.keeper else { return };
         drop(stop);
         // A lock that stays expires.
         let _ = keeper.await;
     }
+}
+
+/// Runs `change`, which deletes or replaces an image. Its confirmation calls `lock_unused`, which locks
+/// the image and fails if it is in use. Blocks.
+pub fn while_locked<T>(
+    image: &str,
+    lock_unused: impl Fn(&str) -> Result<ImageLock, Failure>,
+    change: impl FnOnce(Confirm<'_>) -> Result<T, StorageError>,
+) -> Result<T, Failure> {
+    let (mut held, mut refusal) = (None::<ImageLock>, None::<Failure>);
+    let changed = change(&mut || {
+        let confirmed = lock_unused(image).and_then(|lock| held.insert(lock).check_fresh(image));
+        confirmed.map_err(|failure| {
+            let failure = refusal.insert(failure);
+            StorageError::refused(failure.reason(), failure.to_string())
+        })
+    });
+    if let Some(lock) = held {
+        Handle::current().block_on(lock.release());
+    }
+    changed.map_err(|error| refusal.unwrap_or_else(|| error.into()))
 }
 
 /// For a copy of the image, once its operation is recorded.
@@ -205,6 +253,34 @@ mod tests {
         let expired = [Entry { id: Uuid::new_v4(), image, until_unix_ms: unix_ms() - 1 }];
         test.commit(Txn::new().put(key("p/a.iso"), json(&expired))).await;
         check_unlocked(store, "p/a.iso").await.unwrap();
+        test.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_change_is_confirmed_only_under_a_fresh_lock() {
+        let test = TestStore::start(Retention::default()).await;
+        for (stall_ns, expected) in [(0, Ok(())), (FRESH_NS, Err(Reason::Conflict))] {
+            let store = test.store.clone();
+            let run = move || {
+                let runtime = Handle::current();
+                let is_locked = || runtime.block_on(check_unlocked(&store, "p/a.iso")).is_err();
+                let lock = |image: &str| {
+                    let taken = runtime.block_on(ImageLock::take(&store, image));
+                    taken.map(|it| ImageLock {
+                        taken_ns: it.taken_ns.saturating_sub(stall_ns),
+                        ..it
+                    })
+                };
+                let changed = while_locked("p/a.iso", lock, |confirm| {
+                    confirm()?;
+                    assert!(stall_ns == 0 && is_locked());
+                    Ok(())
+                });
+                assert!(!is_locked());
+                changed.map_err(|failure| failure.reason())
+            };
+            assert_eq!(tokio::task::spawn_blocking(run).await.unwrap(), expected);
+        }
         test.stop().await;
     }
 }

@@ -14,7 +14,7 @@ use super::format::{self, Format, Iso};
 use super::input::{invalid, parse_failure};
 use super::job::{Hashing, Job};
 use super::{Destination, Files, Head, Input, Progress, Staged, image_name, io_failure};
-use crate::documents::image_locks::ImageLock;
+use crate::documents::image_locks::{ImageLock, while_locked};
 use crate::documents::pools::await_copies;
 use crate::failure::Failure;
 use crate::storage::block::VolumeTarget;
@@ -255,10 +255,10 @@ impl Destination {
             if !sha256.is_empty() && old.sha256 == sha256 {
                 return Ok(old);
             }
-            let lock = check(&format!("{}/{name}", self.pool.name()))?;
-            let replaced = self.pool.replace(name, staged, kind, sha256);
-            tokio::runtime::Handle::current().block_on(lock.release());
-            replaced?
+            let image = format!("{}/{name}", self.pool.name());
+            while_locked(&image, &**check, |confirm| {
+                self.pool.replace(name, staged, kind, sha256, confirm)
+            })?
         } else {
             let mut import = self.pool.import(name, None)?;
             import.of_vm = wanted.of_vm && !wanted.iso;

@@ -13,7 +13,7 @@ use super::files::Files;
 use super::{BlockDriver, Context, Hint, Role, User, activation, catalog};
 use crate::directory::LocalDir;
 use crate::driver::{Sequel, StorageDriver, Volumes};
-use crate::{Creator, ImageInfo, ImageKind, Import, PoolUsage, StorageError};
+use crate::{Confirm, Creator, ImageInfo, ImageKind, Import, PoolUsage, StorageError};
 
 type Result<T> = std::result::Result<T, StorageError>;
 
@@ -138,6 +138,7 @@ impl Volumes for BlockPool {
         staged: crate::Staged,
         kind: &str,
         sha256: String,
+        confirm: Confirm<'_>,
     ) -> Result<ImageInfo> {
         self.check_name(name)?;
         let _turn = Turn::of_volume(&self.context, name)?;
@@ -145,9 +146,9 @@ impl Volumes for BlockPool {
             return Err(StorageError::Exists(self.context.reference(name)));
         }
         if !self.context.spec.kind.capabilities().shared {
-            return self.files.directory.replace(name, staged, kind, sha256);
+            return self.files.directory.replace(name, staged, kind, sha256, confirm);
         }
-        let new = catalog::replace(&self.context, name, staged, kind, sha256)?;
+        let new = catalog::replace(&self.context, name, staged, kind, sha256, confirm)?;
         Ok(ImageInfo::new(name, kind, new.size_bytes, &new.sha256).immutable())
     }
 
@@ -168,10 +169,11 @@ impl Volumes for BlockPool {
         Ok(images.into_values().collect())
     }
 
-    fn delete(&self, name: &str) -> Result<()> {
+    fn delete_confirmed(&self, name: &str, confirm: Confirm<'_>) -> Result<()> {
         self.check_name(name)?;
         let turn = Turn::of_volume(&self.context, name)?;
         let (file, volume) = (self.files.info(name)?, self.driver.volume(name)?);
+        confirm()?;
         // The file first: it is older than the volume, and must never take its place again.
         match (file, &volume) {
             // An import that a crash interrupted before it was published.

@@ -226,13 +226,37 @@ async fn an_upload_replaces_a_file_but_not_a_volume() {
             let replace = || {
                 let staged = site.pool().stage().unwrap();
                 staged.write_at(&[9; 4096], 0).unwrap();
-                site.pool().replace("a", staged, "disk", "ab".to_owned())
+                site.pool().replace("a", staged, "disk", "ab".to_owned(), &mut || Ok(()))
             };
             site.import("a");
             let new = replace().unwrap();
             assert_eq!(site.pool().images().unwrap(), [new]);
             assert_eq!(byte_at(&site.owner.boot_disk(&site.disk("a", "")).unwrap(), 0), 9);
             assert!(matches!(replace(), Err(StorageError::Exists(_))));
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn an_image_is_neither_deleted_nor_replaced_without_confirmation() {
+    // The files of the first are in a catalog, and those of the second in a directory.
+    for kind in ["lvm", "lvm-thin"] {
+        with_site(kind, SnapshotMode::Volume, |site| {
+            let mut refuse = || Err(StorageError::refused(Reason::InUse, "no"));
+            let (content, pool) = (site.import("a"), site.pool());
+            let staged = pool.stage().unwrap();
+            staged.write_at(&[9; 4096], 0).unwrap();
+            pool.replace("a", staged, "disk", String::new(), &mut refuse).unwrap_err();
+            pool.delete_confirmed("a", &mut refuse).unwrap_err();
+            let device = site.owner.boot_disk(&site.disk("a", "")).unwrap();
+            pool.delete_confirmed("a", &mut refuse).unwrap_err();
+            assert!(fs::read(device).unwrap() == content);
+
+            let file = site.pools.create_disk("dir/a", SIZE).unwrap();
+            let directory = site.pools.open(&"dir".parse().unwrap()).unwrap();
+            directory.delete_confirmed("a", &mut refuse).unwrap_err();
+            assert!(file.exists());
         })
         .await;
     }

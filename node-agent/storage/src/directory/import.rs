@@ -594,7 +594,7 @@ mod tests {
         let staged = pool.stage().unwrap();
         staged.write_at(&[2; 1024], 0).unwrap();
         assert_eq!(pool.images().unwrap(), vec![old]);
-        let new = pool.replace("a", staged, "disk", String::new()).unwrap();
+        let new = pool.replace("a", staged, "disk", String::new(), &mut || Ok(())).unwrap();
         assert_eq!(pool.images().unwrap(), vec![new]);
         assert_eq!(fs::read(folder.path().join("a")).unwrap(), [2; 1024]);
         assert_eq!(names(folder.path()), before);

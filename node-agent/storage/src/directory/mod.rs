@@ -45,7 +45,7 @@ pub(super) use unfinished::snapshot_file;
 
 use super::driver::{StorageDriver, Volumes};
 use super::own_directories::OwnFiles;
-use super::{Content, Creator, ImageKind, PoolUsage, StorageError};
+use super::{Confirm, Content, Creator, ImageKind, PoolUsage, StorageError};
 
 /// A pool's directory on this node, identified by its marker file.
 #[derive(Debug, Clone)]
@@ -116,9 +116,12 @@ impl Volumes for Directory {
         staged: Staged,
         kind: &str,
         sha256: String,
+        confirm: Confirm<'_>,
     ) -> Result<ImageInfo, StorageError> {
         self.existing(image)?;
-        Import::begin(self, image, None, true)?.commit_staged(staged, kind, sha256)
+        let import = Import::begin(self, image, None, true)?;
+        confirm()?;
+        import.commit_staged(staged, kind, sha256)
     }
 
     fn stage(&self) -> Result<Staged, StorageError> {
@@ -140,8 +143,9 @@ impl Volumes for Directory {
         Ok(images)
     }
 
-    fn delete(&self, image: &str) -> Result<(), StorageError> {
+    fn delete_confirmed(&self, image: &str, confirm: Confirm<'_>) -> Result<(), StorageError> {
         let path = self.existing(image)?;
+        confirm()?;
         // First what is known of it: another file by that name must not inherit it.
         ImageInfo::forget(&self.path, image);
         fs::remove_file(&path).map_err(StorageError::io("deleting", &path))?;

@@ -9,7 +9,7 @@ use cluster::{Consistency, Txn};
 
 use super::local::Local;
 use super::{Context, FileRecord, Result, key};
-use crate::{Staged, StorageError};
+use crate::{Confirm, Staged, StorageError};
 
 /// `staged` is on the file system of this node's directory. The other nodes follow.
 pub(in crate::block) fn replace(
@@ -18,8 +18,10 @@ pub(in crate::block) fn replace(
     staged: Staged,
     kind: &str,
     sha256: String,
+    confirm: Confirm<'_>,
 ) -> Result<FileRecord> {
     let (record, _publishing) = prepare(context, file, staged, (kind.to_owned(), sha256))?;
+    confirm()?;
     let old_id = switch(context, file, &record)?;
     let local = Local::of(context);
     local.install_over(file, &record.id)?;

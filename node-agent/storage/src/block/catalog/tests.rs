@@ -198,11 +198,16 @@ fn a_replacement_leaves_one_whole_file_wherever_it_stops() {
         publishing.unlock().unwrap();
         assert_only(first, second, "second");
 
-        replace(first, "a", upload(first, "third"), "iso", String::new()).unwrap();
+        let mut refuse = || Err(StorageError::Exists("a".to_owned()));
+        replace(first, "a", upload(first, "no"), "iso", String::new(), &mut refuse).unwrap_err();
+        assert_eq!(fs::read_to_string(path(first, "a")).unwrap(), "second");
+
+        replace(first, "a", upload(first, "third"), "iso", String::new(), &mut || Ok(())).unwrap();
         assert_eq!(fs::read_to_string(path(first, "a")).unwrap(), "third");
         assert_only(first, second, "third");
 
-        let absent = replace(first, "b", upload(first, "new"), "iso", String::new());
+        let absent =
+            replace(first, "b", upload(first, "new"), "iso", String::new(), &mut || Ok(()));
         assert!(matches!(absent, Err(StorageError::MissingImage { .. })));
     });
 }
