@@ -94,11 +94,17 @@ def test_a_schedule_deletes_only_its_own_snapshots(cluster):
 
 def test_a_snapshot_keeps_its_image_after_its_vm_is_deleted(cluster):
     cluster.create_vm("gone", disk("gone.raw"))
+    cluster.ctl("image", "import", cluster.folder / "guest.bin", "--pool", "shared", "--kind", "firmware",
+                "--name", "gone.bin")
+    cluster.ctl("vm", "set", "gone", "boot.firmware=shared/gone.bin")
     snapshot(cluster, "create", "gone", "last")
     cluster.ctl("vm", "delete", "gone")
     assert listed(cluster, "gone")["last"]["unattributed"]
-    kept = cluster.ctl("image", "delete", "shared/gone.raw", check=False)
-    assert kept.returncode != 0 and "vm snapshot delete gone last" in kept.stderr, kept.stderr
+    images = ["shared/gone.raw", "shared/gone.bin"]
+    for image in images:
+        kept = cluster.ctl("image", "delete", image, check=False)
+        assert kept.returncode != 0 and "vm snapshot delete gone last" in kept.stderr, kept.stderr
     snapshot(cluster, "delete", "gone", "last")
-    cluster.ctl("image", "delete", "shared/gone.raw")
+    for image in images:
+        cluster.ctl("image", "delete", image)
     assert snapshot(cluster, "list", "gone", check=False).returncode == 3

@@ -26,7 +26,7 @@ use super::{Api, parse_name, transfer};
 use crate::access::Caller;
 use crate::documents::image_locks::{ImageLock, while_locked};
 use crate::documents::limited::Closed;
-use crate::documents::{Documents, definitions, pools};
+use crate::documents::{Documents, definitions, pending, pools};
 use crate::failure::Failure;
 use crate::health::pool_space::PoolSpace;
 use crate::images::{Images, Input, NoFiles, Progress, Wanted, snippet_files};
@@ -83,7 +83,7 @@ pub(super) async fn lock_unused(node: &Node, reference: &str) -> Result<ImageLoc
     Ok(lock)
 }
 
-/// Fails if a VM, a snapshot or a running copy needs the image.
+/// Fails if a VM, its pending changes, a snapshot or a running copy needs the image.
 async fn check_unused(node: &Node, reference: &str) -> Result<(), Status> {
     let store = &node.store;
     if let Some(task) = node.operations.copying_from(reference).await? {
@@ -103,6 +103,7 @@ async fn check_unused(node: &Node, reference: &str) -> Result<(), Status> {
         let in_use = Failure::new(Reason::InUse, cause);
         return Err(in_use.with_remedy("repair the document or delete the VM first").into());
     }
+    pending::check_not_needed(store, reference).await?;
     crate::vms::snapshots::check_not_needed(store, reference).await?;
     Ok(())
 }

@@ -69,7 +69,8 @@ fn pending_changes_wait_for_a_cold_start() {
     machines.node("n1").write("next.bin", &tests::guest::idle_firmware());
     machines.ctl("image import next.bin --pool shared --kind firmware").good();
     machines.ctl("vm set shop boot.firmware=shared/next.bin --pending").good();
-    machines.ctl("image delete shared/next.bin").good();
+    machines.ctl("image delete shared/next.bin").refused(4, &["vm revert shop"]);
+    std::fs::remove_file(machines.node("n1").path("shared/next.bin")).unwrap();
     machines.ctl("vm reboot shop --limit 1s --force").good();
     assert_eq!(running(&machines, "shop")["boot"]["firmware"], "shared/idle.bin");
     assert!(machines.vm("shop").events.iter().any(|it| it.contains("were not applied")));

@@ -8,6 +8,7 @@
 //! - A transaction that writes the record also writes the document, whose revision covers both.
 //! - The changes reserve nothing. They pass every check of a document write, within their author's
 //!   grants and quota, when they are made and again when they are applied.
+//!   `image delete` refuses their images, but they do not compare its lock.
 
 mod apply;
 mod merge;
@@ -26,6 +27,7 @@ use super::plan::{Plan, Present, extend};
 use super::{Done, Rejection};
 use crate::access::Scope;
 use crate::failure::Failure;
+use crate::storage::image_uses;
 use crate::store::{RecordError, Store, Versioned, json, lenient};
 
 /// What a document write returns if it reaches the store.
@@ -170,6 +172,28 @@ pub(crate) async fn next_spec(store: &Store, vm: &Name) -> Result<Option<VmSpec>
     Ok(state.and_then(|state| state.pending).map(|(next, _)| next.spec))
 }
 
+/// Refuses to delete or replace an image that a VM gets at its next start.
+pub async fn check_not_needed(store: &Store, image: &str) -> Result<(), Failure> {
+    let uses = |spec: &VmSpec| image_uses(spec).any(|used| used.image == image);
+    let records = store.cluster().range(keys::PENDING, "", 0, Consistency::Linearizable).await?;
+    if records.kvs.is_empty() {
+        return Ok(());
+    }
+    // A record may have been written before its VM was renamed, or before a disk was moved.
+    let (placements, _) = store.readable_placements(Consistency::Stale).await?;
+    for (vm, placement) in &placements {
+        let key = keys::pending(placement.value.vm_id);
+        if records.kvs.binary_search_by(|kv| kv.key.cmp(&key)).is_ok()
+            && next_spec(store, vm).await?.is_some_and(|spec| uses(&spec))
+        {
+            let cause = format!("image `{image}` is named in the pending changes of VM `{vm}`");
+            return Err(Failure::new(Reason::InUse, cause)
+                .with_remedy(format!("discard them first with `clusterctl vm revert {vm}`")));
+        }
+    }
+    Ok(())
+}
+
 /// Refuses to delete a VM's disks while the removal of one is pending: its user may want to keep it.
 pub(crate) async fn check_no_detach(store: &Store, vm: &Name) -> Result<(), Failure> {
     let Some(state) = State::read(store, vm, Consistency::Stale).await? else { return Ok(()) };
@@ -206,4 +230,37 @@ pub async fn describe(store: &Store, vms: &mut [v1::Vm]) -> Result<(), RecordErr
 
 fn first_failure(refusals: &[Rejection]) -> Failure {
     refusals.first().map_or_else(|| Failure::internal("refused"), Rejection::failure)
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster::{Retention, Txn};
+    use proto::{NodeId, VmId};
+
+    use super::*;
+    use crate::test_store::TestStore;
+
+    #[tokio::test]
+    async fn pending_changes_keep_their_image_until_they_are_superseded() {
+        let test = TestStore::start(Retention::default()).await;
+        let document = |vm: &str, firmware: &str| {
+            format!("name = '{vm}'\nmemory = '64MiB'\n[boot]\nfirmware = 'p/{firmware}'\n")
+        };
+        // The VM was renamed after the changes were made.
+        let (shop, id): (Name, _) = ("shop".parse().unwrap(), VmId(uuid::Uuid::from_u128(7)));
+        let author = Author { user: "ann".to_owned(), vm: "web".parse().unwrap(), scope: None };
+        let record = Record { base: document("web", "old"), next: document("web", "new"), author };
+        let txn = Txn::new()
+            .put(keys::vm_document(&shop), document("shop", "old"))
+            .put(keys::placement(&shop), json(&Placement::new(id, NodeId(1))))
+            .put(keys::pending(id), json(&record));
+        test.commit(txn).await;
+        let refused = check_not_needed(&test.store, "p/new").await.unwrap_err();
+        assert!(refused.to_string().contains("vm revert shop"), "{refused}");
+        check_not_needed(&test.store, "p/other").await.unwrap();
+
+        test.commit(Txn::new().put(keys::vm_document(&shop), document("shop", "other"))).await;
+        check_not_needed(&test.store, "p/new").await.unwrap();
+        test.stop().await;
+    }
 }

@@ -16,6 +16,15 @@ pub(super) fn save(spec: &VmSpec) -> Result<String, Failure> {
     toml::to_string(&only_hardware(spec)).map_err(Failure::internal)
 }
 
+/// Whether a rollback makes the VM boot from this image. It restores no other image of the settings.
+pub(super) fn boots_from(record: &SnapshotRecord, image: &str) -> bool {
+    record.hardware.contains(image)
+        && VmSpec::parse(&record.hardware).is_ok_and(|saved| {
+            let BootSpec { kernel, initrd, firmware, .. } = &saved.get().boot;
+            [kernel, initrd, firmware].iter().any(|it| it.as_deref() == Some(image))
+        })
+}
+
 fn only_hardware(spec: &VmSpec) -> VmSpec {
     let mut spec = spec.with_metadata_of(&VmSpec::new(spec.name.clone(), spec.memory));
     (spec.cloud_init, spec.ha, spec.template) = (None, HaSpec::default(), false);

@@ -88,7 +88,10 @@ pub async fn snapshot_holder(
 /// Refuses to delete an image that a snapshot could not be restored without.
 pub async fn check_not_needed(store: &Store, image: &str) -> Result<(), Failure> {
     let all = tree::read(store, keys::SNAPSHOTS).await?;
-    let found = all.iter().find(|it| it.record.disks.iter().any(|disk| disk.image == image));
+    let found = all.iter().find(|it| {
+        it.record.disks.iter().any(|disk| disk.image == image)
+            || hardware::boots_from(&it.record, image)
+    });
     let Some(tree::Entry { vm, name, .. }) = found else { return Ok(()) };
     let cause = format!("image `{image}` is part of snapshot `{name}` of VM `{vm}`");
     Err(Failure::new(Reason::InUse, cause)
