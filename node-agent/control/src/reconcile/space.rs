@@ -2,6 +2,8 @@
 //!
 //! Pausing and resuming need no quorum and no commit. Only the events do, and they are written when that is possible.
 
+mod round;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,9 +13,10 @@ use proto::parse_image;
 use proto::record::{Phase, PoolKind};
 use proto::v1::SetStorageRequest;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use vm_process::DiskFile;
 
+use self::round::Round;
 use crate::host::telemetry::LastFailure;
 use crate::node::Node;
 use crate::storage::Pools;
@@ -30,7 +33,7 @@ const EVENTS: usize = 8;
 
 /// Runs for the agent's life. Each VM has a task, so that a hung process delays no other.
 pub async fn follow(node: Arc<Node>) {
-    let pools = watch::Sender::new(Arc::new(Pools::default()));
+    let rounds = watch::Sender::new(Arc::new(Round::default()));
     let (mut tasks, mut known) = (JoinSet::new(), BTreeSet::new());
     loop {
         tokio::time::sleep(EVERY).await;
@@ -41,13 +44,13 @@ pub async fn follow(node: Arc<Node>) {
             if !before.contains(&vm.pid) {
                 let (events, pending) = mpsc::channel(EVENTS);
                 tasks.spawn(record(node.clone(), vm.clone(), pending));
-                tasks.spawn(follow_vm(node.clone(), vm, pools.subscribe(), events));
+                tasks.spawn(follow_vm(node.clone(), vm, rounds.subscribe(), events));
             }
         }
         if !known.is_empty()
-            && let Ok(now) = node.store.open_pools(Consistency::Stale).await
+            && let Ok(pools) = node.store.open_pools(Consistency::Stale).await
         {
-            pools.send_replace(Arc::new(now));
+            rounds.send_replace(Arc::new(Round::new(pools)));
         }
     }
 }
@@ -56,7 +59,7 @@ pub async fn follow(node: Arc<Node>) {
 async fn follow_vm(
     node: Arc<Node>,
     RunningVm { name: vm, pid, .. }: RunningVm,
-    mut pools: watch::Receiver<Arc<Pools>>,
+    mut rounds: watch::Receiver<Arc<Round>>,
     events: mpsc::Sender<String>,
 ) {
     let supervisor = &node.supervisor;
@@ -64,11 +67,10 @@ async fn follow_vm(
     let (mut disks, mut failure) = (WrittenDisks::default(), LastFailure::default());
     let mut told: Option<(SetStorageRequest, Instant)> = None;
     let mut was_paused = false;
-    while pools.changed().await.is_ok() && is_alive() {
+    while rounds.changed().await.is_ok() && is_alive() {
         supervisor.update_written_disks(&vm, &mut disks);
-        let (now, files) = (Arc::clone(&pools.borrow()), disks.files.clone());
-        let described = tokio::task::spawn_blocking(move || describe(&now, &files)).await;
-        let Ok(request) = described else { continue };
+        let round = Arc::clone(&rounds.borrow());
+        let Ok(request) = describe(&node, &round, &disks.files).await else { continue };
         let is_known =
             told.as_ref().is_some_and(|(it, at)| *it == request && at.elapsed() < REPEAT);
         if was_paused || !request.shortage.is_empty() || !is_known {
@@ -95,19 +97,27 @@ async fn follow_vm(
     }
 }
 
-fn describe(pools: &Pools, disks: &[DiskFile]) -> SetStorageRequest {
-    let shortage = disks.iter().find_map(|disk| pools.shortage(&disk.image)).unwrap_or_default();
-    let mut request = SetStorageRequest { shortage, ..SetStorageRequest::default() };
-    // The launch file may still list an unplugged disk, whose device name was reused.
-    let is_unique = |disk: &&DiskFile| disks.iter().filter(|it| it.path == disk.path).count() == 1;
-    for disk in disks.iter().filter(is_unique) {
-        match backing(pools, &disk.image) {
+async fn describe(
+    node: &Node,
+    round: &Round,
+    disks: &[DiskFile],
+) -> Result<SetStorageRequest, JoinError> {
+    let mut request = SetStorageRequest::default();
+    for disk in disks {
+        if request.shortage.is_empty() {
+            request.shortage = round.shortage(&disk.image).await?.unwrap_or_default();
+        }
+        // The launch file may still list an unplugged disk, whose device name was reused.
+        if disks.iter().filter(|it| it.path == disk.path).count() > 1 {
+            continue;
+        }
+        match backing(node, &round.pools, &disk.image).await {
             Some(Backing::Thin) => request.thin_paths.push(disk.path.display().to_string()),
             Some(Backing::Sparse) => request.sparse_paths.push(disk.path.display().to_string()),
             None => {}
         }
     }
-    request
+    Ok(request)
 }
 
 enum Backing {
@@ -115,7 +125,7 @@ enum Backing {
     Sparse,
 }
 
-fn backing(pools: &Pools, image: &str) -> Option<Backing> {
+async fn backing(node: &Node, pools: &Pools, image: &str) -> Option<Backing> {
     let (pool, volume) = parse_image(image).ok()?;
     let context = pools.block(&pool)?;
     if context.spec.kind != PoolKind::Replicated {
@@ -123,8 +133,8 @@ fn backing(pools: &Pools, image: &str) -> Option<Backing> {
         return is_thin.then_some(Backing::Thin);
     }
     let key = VolumeRecord::key(&pool, volume);
-    let (record, _) = context.get::<VolumeRecord>(&key, Consistency::Stale).ok()??;
-    match record.thin {
+    let record = node.store.record::<VolumeRecord>(&key, Consistency::Stale).await.ok()??;
+    match record.value.thin {
         true => Some(Backing::Thin),
         false => context.spec.vg.is_none().then_some(Backing::Sparse),
     }

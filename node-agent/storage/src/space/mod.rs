@@ -4,7 +4,7 @@ mod promise;
 mod shortage;
 
 pub use promise::{Inventory, Promise, check_promise, inventory};
-pub use shortage::{directory_shortage, own_shortage, shortage};
+pub use shortage::{directory_shortage, own_shortage, replicated_shortage, shortage};
 
 /// What pools leave free on a file system.
 pub fn reserve_bytes(file_system_bytes: u64) -> u64 {

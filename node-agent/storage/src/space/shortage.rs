@@ -72,7 +72,7 @@ pub fn own_shortage(context: &Context) -> BTreeSet<Lack> {
 /// Cause and remedy, if a guest that writes this block volume must be paused now. Needs no quorum.
 pub fn shortage(context: &Context, volume: &str) -> Option<String> {
     match context.spec.kind {
-        PoolKind::Replicated => replicated_shortage(context, volume),
+        PoolKind::Replicated => replicated_shortage(context, volume, || own_shortage(context)),
         PoolKind::LvmThin => lvm_thin_shortage(context),
         PoolKind::Zfs => zfs_shortage(context),
         _ => None,
@@ -108,7 +108,12 @@ fn zfs_shortage(context: &Context) -> Option<String> {
     })
 }
 
-fn replicated_shortage(context: &Context, volume: &str) -> Option<String> {
+/// As [`shortage`], for a replicated pool. `own` gives its [`own_shortage`].
+pub fn replicated_shortage(
+    context: &Context,
+    volume: &str,
+    own: impl Fn() -> BTreeSet<Lack>,
+) -> Option<String> {
     let key = VolumeRecord::key(&context.name, volume);
     let (record, _) = context.get::<VolumeRecord>(&key, Consistency::Stale).ok()??;
     let is_fenced = |node: NodeId| {
@@ -116,7 +121,7 @@ fn replicated_shortage(context: &Context, volume: &str) -> Option<String> {
     };
     record.copies.iter().filter(|copy| copy.standing != Standing::Stale).find_map(|copy| {
         let lacks = match copy.node == context.me() {
-            true => own_shortage(context),
+            true => own(),
             false => link::shortage_on(context, copy.node),
         };
         let lack = lacks.into_iter().find(|lack| (*lack != Lack::FileSystem) == record.thin)?;
