@@ -66,6 +66,12 @@ static void start_timer(void) {
     out(0x40, 5966 >> 8);
 }
 
+static void stop_timer(void) {
+    out(0x43, 0x30); /* one last interrupt */
+    out(0x40, 1);
+    out(0x40, 0);
+}
+
 static void describe(uint32_t ring, uint32_t index, uint32_t address, uint32_t bytes, int flags) {
     AT(uint32_t, ring + 16 * index) = address;
     AT(uint32_t, ring + 16 * index + 8) = bytes;
@@ -178,6 +184,8 @@ void run(void) {
             disks[found++] = set_up(slot);
     request(&disks[0], READ, 0, COUNTER, 512);
     work(disks, AT(uint32_t, COUNTER) + 1);
+    /* In an emulated node, its interrupts would take CPU time from the backup that is measured. */
+    stop_timer();
     for (;;)
         sleep();
 }
