@@ -9,7 +9,7 @@ use proto::VmSpec;
 use tests::lab::debian::{EXPORT, SERVER};
 use tests::lab::{qemu, wait_until};
 
-use super::install;
+use super::{install, slow_ctl};
 use crate::conformance::backends::{ceph_flags, start_ceph, store_secret, target};
 use crate::site::{LIMIT, Pool, Site};
 use crate::tenants::run_in;
@@ -74,9 +74,9 @@ impl Features {
             Pool::Nfs.export()
         );
         site.sh(SERVER, &serve)?;
-        site.ctl(1, &format!("storage create lun {}", target(site, "lun", false)?))?;
+        slow_ctl(site, 1, &format!("storage create lun {}", target(site, "lun", false)?))?;
         store_secret(site, &start_ceph(site)?)?;
-        site.ctl(1, &format!("storage create ceph {}", ceph_flags()))?;
+        slow_ctl(site, 1, &format!("storage create ceph {}", ceph_flags()))?;
 
         let boots = start_tenants(site)?;
         site.lab.create_vm(HOME, "pc", PC, Some(HOME))?;
@@ -91,7 +91,7 @@ impl Features {
             "backup create pc --repo nas",
             "user create eve --grant operator:tag=tenant --quota-cpus 8 --password-file /shared/password",
         ] {
-            site.ctl(HOME, line)?;
+            slow_ctl(site, HOME, line)?;
         }
         site.sh(1, "clusterctl web ca >/shared/ca.pem")?;
         Ok(Self { token: site.ctl(1, "user token create eve scripts")?, boots })
@@ -142,7 +142,7 @@ impl Features {
 /// Migrates `pc` and `san`.
 pub(super) fn migrate(site: &Site, node: u32) -> anyhow::Result<()> {
     for vm in ["pc", "san"] {
-        site.ctl(node, &format!("vm migrate {vm} node{node}"))?;
+        slow_ctl(site, node, &format!("vm migrate {vm} node{node}"))?;
         ensure!(site.lab.owner(node, vm)? == node, "{vm} is not on node{node}");
     }
     Ok(())
@@ -150,9 +150,9 @@ pub(super) fn migrate(site: &Site, node: u32) -> anyhow::Result<()> {
 
 /// Restores the newest backup of `pc` on [`HOME`], and runs the job that makes the next one.
 pub(super) fn restore_and_back_up(site: &Site) -> anyhow::Result<()> {
-    site.ctl(HOME, &format!("backup restore pc --repo nas --as copy --node node{HOME}"))?;
+    slow_ctl(site, HOME, &format!("backup restore pc --repo nas --as copy --node node{HOME}"))?;
     check_copy(site)?;
-    site.ctl(HOME, "backup job run nightly").map(drop)
+    slow_ctl(site, HOME, "backup job run nightly")
 }
 
 pub(super) fn clone_template(site: &Site) -> anyhow::Result<()> {

@@ -96,7 +96,7 @@ pub(super) fn old_by_hand(site: &Site, machine: u32) -> anyhow::Result<()> {
 
 /// Installs the old release's package on a node without Holdfast.
 pub(super) fn old_package(site: &Site, node: u32, version: &str) -> anyhow::Result<()> {
-    site.sh(node, &format!("apt-get install -y {OLD}/holdfast_*.deb && sync"))?;
+    run_installer(site, node, &format!("apt-get install -y {OLD}/holdfast_*.deb"))?;
     site.lab.wait_agent(node)?;
     check_running_version(site, node, version)
 }
@@ -132,9 +132,7 @@ fn replace_agent(site: &Site, node: u32, commands: &str) -> anyhow::Result<()> {
     let config = || site.sh(node, &format!("cat {CONFIG}"));
     let (agent, processes, before) =
         (site.lab.agent_pid(node)?, site.lab.vm_pids(node)?, config()?);
-    let line = format!("({commands}) 2>&1 && sync");
-    let said = site.lab.run(node, &["sh", "-c", &line], b"", INSTALL_LIMIT).and_then(Output::ok);
-    println!("{}", said.with_context(|| format!("node{node}: {commands}"))?.trim_end());
+    run_installer(site, node, commands)?;
     site.lab.wait_agent(node)?;
     ensure!(site.lab.agent_pid(node)? != agent, "the agent of node{node} was not restarted");
     site.lab.wait_healthy(node)?;
@@ -142,6 +140,13 @@ fn replace_agent(site: &Site, node: u32, commands: &str) -> anyhow::Result<()> {
     ensure!(now == processes, "the VM processes changed from {processes:?} to {now:?}");
     ensure!(config()? == before, "{CONFIG} has changed");
     site.sh(node, &format!("systemctl is-enabled {UNIT}")).map(drop)
+}
+
+fn run_installer(site: &Site, node: u32, commands: &str) -> anyhow::Result<()> {
+    let line = format!("({commands}) 2>&1 && sync");
+    let said = site.lab.run(node, &["sh", "-c", &line], b"", INSTALL_LIMIT).and_then(Output::ok);
+    println!("{}", said.with_context(|| format!("node{node}: {commands}"))?.trim_end());
+    Ok(())
 }
 
 fn check_running_version(site: &Site, node: u32, version: &str) -> anyhow::Result<()> {

@@ -41,6 +41,11 @@ pub(super) fn check_not_raised(site: &Site) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Waits until every node shows this level, and all nodes as upgraded and online.
+pub(super) fn wait_all(site: &Site, level: Level) -> anyhow::Result<()> {
+    site.lab.numbers().into_iter().try_for_each(|node| wait_status(site, node, level, &[]))
+}
+
 pub(super) fn raise(site: &Site) -> anyhow::Result<()> {
     println!("{}", site.lab.ctl(1, &["cluster", "upgrade", "finish", "--yes"])?.trim_end());
     Ok(())

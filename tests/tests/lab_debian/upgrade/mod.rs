@@ -11,8 +11,9 @@ pub(crate) mod second;
 
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{Context, anyhow, ensure};
 use tests::lab::debian::{Release, SERVER, host_name};
+use tests::lab::exec::Output;
 use tests::lab::{Lab, Options};
 
 use crate::site::{Pool, Site, ha, plain};
@@ -24,6 +25,9 @@ const OLD_VERSION: &str = "0.1.0";
 const NFS_LEASE_S: u64 = 20;
 /// The limit for a change to become visible. It is short because the run goes on after a failed check.
 const CHECK_LIMIT: Duration = Duration::from_secs(60);
+/// The limit for a command that runs restic, LVM or `rbd` several times on a node with guests. It is
+/// longer than the 300 s that `clusterctl` itself waits for a new pool or repository.
+const SLOW_LIMIT: Duration = Duration::from_secs(900);
 /// Lines of each machine's journal in a failure's message.
 const JOURNAL_LINES: usize = 40;
 
@@ -157,6 +161,14 @@ fn shorten_nfs_lease(site: &Site) -> anyhow::Result<()> {
     let lease = site.sh(SERVER, &commands)?;
     ensure!(lease.trim() == NFS_LEASE_S.to_string(), "the NFS lease is {} s", lease.trim());
     Ok(())
+}
+
+/// As [`Site::ctl`], with [`SLOW_LIMIT`].
+fn slow_ctl(site: &Site, node: u32, line: &str) -> anyhow::Result<()> {
+    site.say(&format!("  node{node}: clusterctl {line}"));
+    let argv: Vec<&str> = std::iter::once("clusterctl").chain(line.split(' ')).collect();
+    let output = site.lab.run(node, &argv, b"", SLOW_LIMIT).and_then(Output::ok);
+    output.with_context(|| format!("node{node}: clusterctl {line}")).map(drop)
 }
 
 /// The end of each machine's journal, from the host's copy: a machine may be off or hung.

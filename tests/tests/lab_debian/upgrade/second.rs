@@ -5,12 +5,13 @@
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
+use proto::Level;
 use tests::lab::Options;
 use tests::lab::debian::Release;
 
 use super::features::{self, Features, HOME};
 use super::rollout::Rollout;
-use super::{install, journals, level};
+use super::{install, journals, level, slow_ctl};
 use crate::replicated::snapshot::Snapshot;
 use crate::replicated::subject::Subject;
 use crate::site::{LIMIT, Pool, Site, Spec, Vm, ha};
@@ -104,17 +105,19 @@ fn roll_it_back(rollout: &mut Rollout<'_>, features: &Features) -> anyhow::Resul
 fn finish(rollout: &mut Rollout<'_>, features: &Features) -> anyhow::Result<()> {
     rollout.step("upgrade node2 again", |it| it.upgrade(HOME))?;
     rollout.step("upgrade node3", |it| it.upgrade(3))?;
+    rollout.check("the level has not risen by itself", |it| level::wait_all(it.site, Level(1)))?;
     rollout.step("finish the upgrade", |it| level::raise(it.site))?;
+    rollout.check("every node shows the new level", |it| level::wait_all(it.site, Level::MAX))?;
     rollout.check("outlive the lease of the replaced agent", |it| it.outlive_lease())?;
     check(rollout, features, "with old VM processes at the new level")?;
     rollout.check("refresh the VM processes", |it| {
         for vm in features::VMS.into_iter().chain([it.web.name(), it.db.name()]) {
-            it.site.ctl(1, &format!("vm refresh {vm}"))?;
+            slow_ctl(it.site, 1, &format!("vm refresh {vm}"))?;
         }
         it.wait_old_vmm(&[])
     })?;
     rollout.check("convert the replicated pool", |it| {
-        it.site.ctl(1, &format!("storage convert {}", it.web.pool.name()))?;
+        slow_ctl(it.site, 1, &format!("storage convert {}", it.web.pool.name()))?;
         ensure!(it.site.lab.replicated_disk(1, it.web.name())?.thin, "the disk is not thin");
         Ok(())
     })?;
