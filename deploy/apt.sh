@@ -1,4 +1,4 @@
-# Sourced by deploy/kernel and deploy/qemu: packages of another Debian release than this machine's.
+# Sourced by the scripts that download packages of a Debian release other than this machine's.
 
 # foreign_apt FOLDER SUITE...: makes the folder, with lists of these suites, for `APT_CONFIG=FOLDER/conf apt-get`: as if
 # nothing was installed here.
