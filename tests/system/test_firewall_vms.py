@@ -1,6 +1,6 @@
 """Firewall rules of VMs, against the kernel.
 
-They need its bridge connection tracking, so `lab_network` runs them too.
+They need its bridge connection tracking.
 """
 
 import random

@@ -55,19 +55,19 @@ struct Arguments {
     /// How to print the result
     #[arg(short, long, value_enum, default_value = "table", global = true)]
     output: Output,
-    /// Where the data folders lie, on a real disk [default: the folder for temporary files]
+    /// The parent of the data directories, on a real disk [default: the temporary directory]
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
-    /// Given by `cargo bench`
+    /// Passed by `cargo bench`
     #[arg(long, hide = true, global = true)]
     bench: bool,
 }
 
 #[derive(Subcommand)]
 enum What {
-    /// The replicated configuration beside another store: mutual TLS, fsync
+    /// The configuration store beside another store, with mutual TLS and fsync
     Store {
-        /// Whom to compare with
+        /// The program to compare with
         #[arg(long, value_enum)]
         vs: Rival,
         /// A tenth of the keys and one round, for a first look
@@ -77,16 +77,16 @@ enum What {
         #[arg(long, value_parser = clap::value_parser!(u32).range(1000..=99_900))]
         keys: Option<u32>,
     },
-    /// What a cluster takes that does nothing, with many VMs configured and none running
+    /// The resources of an idle cluster, with many VMs configured and none running
     Idle {
-        /// VMs that are configured
+        /// Number of configured VMs
         #[arg(long, default_value_t = 1000)]
         vms: usize,
-        /// How long it does nothing; the hourly comparison of the copies is among it from 3600 on
+        /// Idle time; from 3600 on, it includes the hourly comparison of the replicas
         #[arg(long, default_value_t = 300)]
         seconds: u64,
     },
-    /// What the HA manager's plan takes for 10, 100 and 1,000 nodes with a hundred VMs each
+    /// The HA planner's time for 10, 100 and 1,000 nodes with a hundred VMs each
     Ha,
     /// Time of the commands on one VM in a cluster of 500 and of 5,000 VMs, on this machine's own KVM
     Operations {
@@ -96,7 +96,7 @@ enum What {
     },
     /// How soon HA VMs run elsewhere after a power cut, on the lab's nodes
     Failover {
-        /// Power cuts of the owner, and as many of the leader that is the owner
+        /// Power cuts of a follower with the VMs, and as many of the leader
         #[arg(long, default_value_t = 10)]
         runs: u32,
         /// Only failures whose description contains this: `hung`, `leader`, `lost its power`
@@ -118,7 +118,7 @@ enum What {
         #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=300))]
         seconds: u32,
     },
-    /// How soon all VMs of a node that died with many run elsewhere, on this machine's own KVM
+    /// How soon a dead node's many VMs run elsewhere, on this machine's own KVM
     Recovery {
         /// HA VMs on the node that dies
         #[arg(long, default_value_t = 200)]
@@ -126,10 +126,10 @@ enum What {
     },
     /// Live migration beside another VMM's, on this machine's own KVM over loopback, or between two lab nodes
     Migration {
-        /// Whom to compare with
+        /// The program to compare with
         #[arg(long, value_enum)]
         vs: OtherVmm,
-        /// Of each guest, both sides in turn [default: 3, and 9 on the replicated pool]
+        /// Runs of each guest, alternating between the VMMs [default: 3, and 9 on the replicated pool]
         #[arg(long)]
         rounds: Option<u32>,
         /// Only guests whose description contains this
@@ -147,50 +147,50 @@ enum What {
     },
     /// Starting, memory, disk, network, saving and restoring of VMs beside another VMM's
     Vmm {
-        /// Whom to compare with
+        /// The program to compare with
         #[arg(long, value_enum)]
         vs: OtherVmm,
-        /// Of each figure, both sides in turn
+        /// Runs of each measurement, alternating between the VMMs
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
         rounds: u32,
     },
-    /// How it is known what a moving guest writes: KVM's bitmap, as it is, beside KVM's dirty ring
+    /// Dirty page tracking: KVM's bitmap, which Holdfast uses, beside KVM's dirty ring
     Tracking {
-        /// Of each guest, both ways in turn
+        /// Runs of each guest, alternating between the methods
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
         rounds: u32,
     },
-    /// Who encrypts a migration's data connections: the VM's process, as it is, beside the kernel (kTLS)
+    /// Encryption of a migration's data in the VM's process, as Holdfast does it, beside kernel TLS
     Ktls {
-        /// Both ways in turn
+        /// Runs, alternating between the methods
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
         rounds: u32,
-        /// Whose TLS it is
+        /// The kernel whose TLS is measured
         #[arg(long, value_enum, default_value = "host")]
         kernel: ktls::Kernel,
     },
     /// A migration's own TLS records beside those of rustls
     Records {
-        /// Of each case, both ways in turn
+        /// Runs of each case, alternating between the methods
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
         rounds: u32,
     },
-    /// When a migration's target has its memory made: as it comes, as it is, beside a thread that runs ahead (prefault)
+    /// A migration's target that faults in memory on demand, as Holdfast does, beside a thread that prefaults it
     Prefault {
-        /// Of each case, both ways in turn
+        /// Runs of each case, alternating between the methods
         #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..))]
         rounds: u32,
     },
-    /// What a leader does for many learners: messages, bytes, processor time, and its failover. The
+    /// The leader's messages, bytes, CPU time and failover with many learners. The
     /// voters are real, in one process; the learners are stand-ins that count
     Scale {
-        /// Members that vote
+        /// Number of voters
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(2..=7))]
         voters: u16,
-        /// Members that do not
+        /// Number of learners
         #[arg(long, default_value_t = 1000)]
         learners: u16,
-        /// Writes a second, in the second half
+        /// Writes per second, in the second half
         #[arg(long, default_value_t = 100)]
         writes: u32,
     },
