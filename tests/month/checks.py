@@ -26,6 +26,7 @@ STALLED_SHARE = 0.25
 CLOCK_SLACK_S = 30
 # Over the agent's figures at the start of the run.
 GROWTH = Usage(memory=192 * MIB, descriptors=64, database=160 * MIB)
+IMAGE_LOCKS = "status/image-locks/"
 # A busy cluster gives these answers without any fault.
 TRANSIENT = {"no-answer", "no-quorum", "node-unreachable", "outcome-unknown", "conflict", "leader-changing",
              "unavailable", "deadline-exceeded", "aborted"}
@@ -129,6 +130,14 @@ def stalled_seconds(stalls, node):
 def excess(first, now):
     return [f"its {name} grew from {before} to {after}, by more than {limit}"
             for name, before, after, limit in zip(Usage._fields, first, now, GROWTH) if after - before > limit]
+
+
+def held_locks(records, now):
+    """`records`: the entries of each key below IMAGE_LOCKS. The 64 keys stay, as does a killed agent's expired lock."""
+    known = {f"{IMAGE_LOCKS}{number}" for number in range(64)}
+    return [*(f"the key {key}" for key in sorted(set(records) - known)),
+            *(f"the lock of {entry['image']} in {key}" for key, entries in sorted(records.items())
+              for entry in entries if entry["until_unix_ms"] > 1000 * now)]
 
 
 def judge_operation(refusal, reason, is_disturbed):

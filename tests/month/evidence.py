@@ -1,7 +1,9 @@
 """Collects what checks.py judges, between faults."""
 
+import json
 import subprocess
 import time
+from base64 import b64decode
 
 import checks
 from checks import MIB, SECTOR, Stall, Usage
@@ -77,7 +79,7 @@ class Evidence:
         return any(copy["node"] == node and copy["standing"] == "current" for copy in disk["copies"])
 
     def _backups(self):
-        return self.lab.get("/backups", repo="vault")["backups"]
+        return self.lab.backups("vault")
 
     def backups(self):
         """Restores each new backup of the job to the NFS pool, and reads it on the server."""
@@ -173,6 +175,8 @@ class Evidence:
         lab = self.lab
         left = [f"the key {key}" for key in sorted(lab.keys()) if not key.startswith(BACKUP_KEYS)
                 and key.startswith((*VM_KEYS, "status/volumes/", "status/operations/", "status/backup-runs/"))]
+        locks = lab.get("/keys", prefix=checks.IMAGE_LOCKS)["kvs"]
+        left += checks.held_locks({kv["key"]: json.loads(b64decode(kv["value"])) for kv in locks}, time.time())
         left += [f"the task {it}" for it in lab.get("/tasks")["tasks"] if it["state"] == "running"]
         left += [f"{node}: {line}" for node in NODES for line in lab.sh(node, LEFTOVERS).splitlines()]
         return left + lab.sh("nfs", "find /srv/nfs -type f ! -name .holdfast-pool").splitlines()

@@ -8,7 +8,7 @@ import time
 
 from checks import MIB, Fault
 from lab import LONG, NODES, wait
-from machines import AGENT, FILLER, RECOVERY
+from machines import AGENT, FILLER, REBOOT_REQUIRED, RECOVERY
 
 # Just below what a pool leaves free on a node's disk, and half of the watermark at which guests pause.
 LEFT_ON_DISK, LEFT_IN_POOL = 190 * MIB, 32 * MIB
@@ -89,9 +89,10 @@ def full_pool(strike):
                 "disks": [{"image": "data/ballast.raw", "size": "8GiB"}]}
     lab.call("POST", "/vms", json={"document": document, "node": node}, accept=["vm-exists"])
     # The first start creates the disk.
-    lab.call("POST", "/vms/ballast/start")
+    lab.call("POST", "/vms/ballast/start", accept=["start-pending", "wrong-state"])
+    wait("the ballast runs", lambda: lab.get("/vms/ballast")["phase"] == "started", LONG, 3)
     strike.month.settle()
-    lab.call("POST", "/vms/ballast/stop")
+    lab.call("POST", "/vms/ballast/stop", accept=["wrong-state"])
     device = lab.thin_device(node, "data/ballast.raw")
     disks = {disk["image"]: disk for disk in lab.get("/disks")["disks"]}
     guests = [it for it in strike.month.guests if node in [copy["node"] for copy in disks[it.image]["copies"]]]
@@ -181,7 +182,7 @@ def rolling_update(strike):
     lab, version = strike.lab, publish_package(strike.lab)
     for node in NODES:
         lab.sh(node, "echo 'deb [trusted=yes check-date=no] file:/shared/apt ./' >/etc/apt/sources.list; sync")
-    lab.sh(strike.node, "touch /run/reboot-required")
+    lab.sh(strike.node, f"touch {REBOOT_REQUIRED}")
     plan = {}
     wait(lambda: f"the update has no obstacle: {plan}",
          lambda: plan.update(lab.call("POST", "/cluster/update/check")) or not plan["obstacles"], LONG, 20)

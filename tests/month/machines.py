@@ -15,7 +15,7 @@ from requests import RequestException
 
 BUILT = Path(os.environ["HOLDFAST_MONTH"])
 AGENT = "holdfast-node-agent"
-FILLER = "/var/lib/holdfast/filler"
+FILLER, REBOOT_REQUIRED = "/var/lib/holdfast/filler", "/run/reboot-required"
 # In seconds: for the recovery from any fault, and for any task.
 RECOVERY = 1500
 
@@ -77,8 +77,24 @@ class MonthLab(Lab):
             path.write_text(json.dumps(done))
         return done[name]
 
-    def cli_once(self, line):
-        return self.once(line, lambda: self.cli(line))
+    def create(self, line, node="node1"):
+        """Runs a `clusterctl` command that is safe to repeat. Returns its JSON text, or None if its object exists."""
+        for tries_left in reversed(range(5)):
+            ran = self.script("ssh", node, "sh", "-c", f"clusterctl -o json {line}", check=False, limit=RECOVERY)
+            if ran.returncode == 0:
+                return ran.stdout
+            reason = "no-answer" if ran.stderr.startswith("lab: ") else "unknown"
+            with suppress(ValueError, KeyError):
+                reason = json.loads(ran.stdout)["error"]["reason"]
+            if reason.endswith("-exists"):
+                return None
+            if reason not in TRANSIENT or not tries_left:
+                raise Failure(reason, f"clusterctl {line}: {ran.stderr}")
+            self.say(f"  trying again after: {ran.stderr.strip()}")
+            time.sleep(15)
+
+    def create_once(self, line):
+        self.once(line, lambda: self.create(line))
 
     def state(self):
         return json.loads((self.directory / "lab.json").read_text())
@@ -89,7 +105,7 @@ class MonthLab(Lab):
             self.say("setup: booting the machines")
             self.script("up", *self.UP, limit=3600)
         state = self.state()
-        assert (state["debian"] or {}).get("nodes") == "13" and state["volatile_disks"] and len(state["nodes"]) == 3, \
+        assert state.get("debian", {}).get("nodes") == "13" and state["volatile_disks"] and len(state["nodes"]) == 3, \
             f"start the lab with `up {shlex.join(self.UP)}`"
         self.urls = [f"https://localhost:{node['web'].rpartition(':')[2]}/api/v1" for node in state["nodes"]]
         self.repair()
@@ -105,14 +121,17 @@ class MonthLab(Lab):
 
     def connect(self):
         self.ca = self.directory / "ca.pem"
-        self.ca.write_text(self.cli_once("web ca") + "\n")
+        self.ca.write_text(self.once("the web CA", lambda: self.cli("web ca")) + "\n")
         self.admin = self.client("keeper", "--role admin")
 
     def client(self, user, flags):
         """A session of a user, who is created if necessary."""
-        self.cli_once(f"user create {user} {flags}")
-        secret = json.loads(self.cli_once(f"user token create {user} month -o json"))["secret"]
-        return Api(self.urls[0], self.ca, secret)
+        def create_token():
+            # An interrupted try may have left a token whose secret is lost.
+            return self.create(f"user token create {user} month{time.time_ns()}")
+        self.create_once(f"user create {user} {flags}")
+        token = self.once(f"a token of {user}", lambda: wait(f"{user} gets a token", create_token, RECOVERY))
+        return Api(self.urls[0], self.ca, json.loads(token)["secret"])
 
     def power_on(self):
         for machine in json.loads(self.script("status", "--json").stdout)["nodes"]:
@@ -125,7 +144,8 @@ class MonthLab(Lab):
         self.script("heal")
         self.power_on()
         for node in NODES:
-            wait(f"{node} has booted", lambda: self.sh(node, f"rm -f {FILLER}; echo up", check=False), RECOVERY, 5)
+            line = f"rm -f {FILLER} {REBOOT_REQUIRED}; echo up"
+            wait(f"{node} has booted", lambda: self.sh(node, line, check=False), RECOVERY, 5)
             self.set_clock(node)
 
     def tidy(self):
@@ -142,15 +162,21 @@ class MonthLab(Lab):
 
     def set_clock(self, node, ahead=0):
         """The lab has no time server. A clock that is nearly right is left alone."""
-        self.sh(node, f"now={round(time.time() + ahead)}; off=$(($(date +%s) - now)); "
-                      "[ ${off#-} -le 2 ] || date -s @$now")
+        # The clock is behind by as long as the command took to arrive, so a slow one is repeated.
+        for _ in range(5):
+            began = time.time()
+            self.sh(node, f"now={round(began + ahead)}; off=$(($(date +%s) - now)); "
+                          "[ ${off#-} -le 2 ] || date -s @$now")
+            if time.time() - began < 5:
+                break
 
     def send(self, method, path, client=None, **options):
         """One request. After a node has failed to answer, the next request goes to another."""
-        asked = self.asked
+        # A list of backups waits up to 60 s for restic.
+        asked, limit = self.asked, 90 if path == "/backups" else 40 if method == "GET" else LONG
         try:
             url = self.urls[asked % len(self.urls)] + path
-            answer = (client or self.admin).request(method, url, timeout=40 if method == "GET" else LONG, **options)
+            answer = (client or self.admin).request(method, url, timeout=limit, **options)
         except RequestException as error:
             self.asked = asked + 1
             raise Failure("no-answer", f"{method} {url}: {error}") from None
@@ -189,6 +215,13 @@ class MonthLab(Lab):
     def get(self, path, client=None, **params):
         return self.call("GET", path, client=client, params=params)
 
+    def backups(self, repo):
+        """All of them: a repository that was too slow must not count as empty."""
+        listed = {}
+        wait(lambda: f"{repo} can be listed: {listed['unreachable']}",
+             lambda: listed.update(self.get("/backups", repo=repo)) or not listed["unreachable"], RECOVERY, 5)
+        return listed["backups"]
+
     def keys(self, prefix=""):
         keys = set()
         while True:
@@ -205,6 +238,8 @@ class MonthLab(Lab):
         """Restores a backup as the VM `restored`."""
         request = {"repo": backup["repo"], "id": backup["id"], "new_name": "restored", "unique": True, "pool": pool}
         self.call("POST", f"/backups/{backup['vm']}/restore", json=request, accept=["vm-exists"])
+        # The schedule would take snapshots of the stopped copy too.
+        self.call("PATCH", "/documents/vms%2Frestored.toml", json={"snapshots": None})
 
     def thin_device(self, node, image):
         """A node's copy of a replicated disk, below DRBD. An earlier copy may take a while to go."""

@@ -1,6 +1,7 @@
 """Two tenants, and their guests that run all month. Each guest is guest-probe with a replicated disk."""
 
 import json
+import shutil
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -74,9 +75,12 @@ def root_file_system():
 
 def add_repository(lab, name):
     """It is in the host's directory, which no fault takes away."""
-    lab.once(f"restic init {name}", lambda: repository.create(lab.shared / name))
+    def initialize():
+        shutil.rmtree(lab.shared / name, ignore_errors=True)
+        repository.create(lab.shared / name)
+    lab.once(f"restic init {name}", initialize)
     (lab.shared / "password").write_text(PASSWORD)
-    lab.cli_once(f"backup repo create {name} --url /shared/{name} --password-file /shared/password")
+    lab.create_once(f"backup repo create {name} --url /shared/{name} --password-file /shared/password")
 
 
 class Tenants:
@@ -88,17 +92,19 @@ class Tenants:
     def set_up(self):
         """Uses the guests of an earlier run, if there are any."""
         for line in SETUP:
-            self.lab.cli_once(line)
+            self.lab.create_once(line)
         add_repository(self.lab, "vault")
         self.clients = {name: self.lab.client(name, f"--grant operator:tag={name}") for name in TENANTS}
         self.delete_job()
         # The container first, so that its helper VM does not compete with booting guests.
         for guest, node in zip(reversed(self.guests), NODES):
             vm = self.lab.call("GET", f"/vms/{guest.name}", accept=["vm-not-found"])
-            if not vm or vm["requested"] != "started":
+            if not vm or vm["requested"] != "started" or vm["phase"] == "error":
                 self.lab.say(f"setup: {guest.name}")
-                self.lab.delete(guest.name)
-                (self._create_container if guest.kind == "container" else self._create_vm)(guest, node)
+                if not vm:
+                    (self._create_container if guest.kind == "container" else self._create_vm)(guest, node)
+                if guest.kind == "container":
+                    self._configure_container(guest)
                 self.lab.call("POST", f"/vms/{guest.name}/start", client=self.clients[guest.tenant],
                               accept=["start-pending", "wrong-state"])
 
@@ -111,17 +117,22 @@ class Tenants:
 
     def _create_container(self, guest, node):
         (self.lab.shared / "month/root.tar").write_bytes(root_file_system())
-        self.lab.cli(f"container create {guest.name} --rootfs /shared/month/root.tar --disk 1GiB --memory 256MiB "
-                     f"--pool data --network lan --node {node}", node)
+        self.lab.create(f"container create {guest.name} --rootfs /shared/month/root.tar --disk 1GiB --memory 256MiB "
+                        f"--pool data --network lan --node {node}", node)
+
+    def _configure_container(self, guest):
         path, settings = f"/documents/vms%2F{guest.name}.toml", guest.settings()
-        settings["disks"][:0] = self.lab.get(path)["value"]["disks"]
+        document = self.lab.get(path)["value"]
+        if len(document["disks"]) > 1:
+            return
+        settings["disks"][:0] = document["disks"]
         addresses = [{"nic": 0, "address": f"10.77.0.{guest.host}/24"}, {"nic": 1, "address": "dhcp"}]
         self.lab.call("PATCH", path, json={**settings, "container": {"addresses": addresses}})
 
     def create_job(self, minutes, flags=""):
         vms = " ".join(f"--vm {guest.name}" for guest in self.guests)
-        self.lab.cli(f"backup job create guests --repo vault --schedule 'every {minutes}min' {vms} "
-                     f"--keep-last {KEPT_BACKUPS} --replace {flags}")
+        self.lab.create(f"backup job create guests --repo vault --schedule 'every {minutes}min' {vms} "
+                        f"--keep-last {KEPT_BACKUPS} --replace {flags}")
 
     def run_job(self):
         """Ends the schedule, and runs the job a last time."""

@@ -82,6 +82,13 @@ def test_each_kind_of_growth_is_found():
     assert len(checks.excess(first, Usage(*(it + 1 for it in limit)))) == 3
 
 
+def test_a_held_image_lock_is_left_over_but_its_record_is_not():
+    records = {"status/image-locks/0": [], "status/image-locks/63": [{"image": "p/a", "until_unix_ms": 60_000}]}
+    assert checks.held_locks(records, 59) == ["the lock of p/a in status/image-locks/63"]
+    assert not checks.held_locks(records, 61)
+    assert checks.held_locks({"status/image-locks/64": []}, 0)
+
+
 def test_only_a_fault_excuses_a_failed_operation():
     assert checks.judge_operation(None, None, True) == (["after"], [])
     assert checks.judge_operation("no grant", None, True)[1]

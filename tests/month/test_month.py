@@ -39,9 +39,13 @@ class Month:
     def settle(self):
         """Waits until all nodes are online, all disks have two current copies, and all guests write."""
         since, missing = time.time(), []
+        said = since
 
         def is_settled():
+            nonlocal said
             ha = self.lab.get("/ha")
+            failed = [f"{it['vm']}: {it['reason']}" for it in ha["resources"] if it["state"] == "error"]
+            assert not failed, f"HA has given up on {failed}"
             missing[:] = [f"{it['name']} is {it['state']}" for it in ha["nodes"] if it["state"] != "online"]
             missing.extend(f"{it['image']} is {it['state']}: {it['risk']}" for it in ha["replicated_disks"]
                            if it["state"] != "in-sync" or it["moving_to"])
@@ -51,6 +55,9 @@ class Month:
             if not (ha["quorum"] and self.monitor.sees_all_since(recently)):
                 missing.append("a node is silent")
             self.lab.note(f"waiting for: {missing}")
+            if missing and time.time() - said > 120:
+                said = time.time()
+                self.lab.say(f"  still waiting: {', '.join(missing)}")
             return not missing
         wait(lambda: f"the cluster recovers: {missing}", is_settled, RECOVERY, 5)
 

@@ -21,7 +21,7 @@ from tenants import add_repository
 
 # The keys that belong to a VM.
 VM_KEYS = ("vms/", "firewall/vms/", "status/vms/", "status/vmids/", "status/disks/", "status/disk-versions/",
-           "status/last-backups/", "status/pending/", SNAPSHOTS)
+           "status/last-backups/", "status/pending/", "status/departed-disks/", SNAPSHOTS)
 # The longest pause between two tries of a cleanup, and some more. In seconds.
 CLEANUP = 400
 HALT = b"\xf4" * (64 << 10)
@@ -34,10 +34,10 @@ class SharedSite(Site):
         self.lab, self.folder, self.repository = lab, lab.shared, lab.shared / "nas"
         for pool in POOLS:
             # Site knows no nodes, so `local` is shared too.
-            lab.cli_once(f"storage create {pool} --kind shared-dir --create --path /shared/{pool}")
+            lab.create_once(f"storage create {pool} --kind shared-dir --create --path /shared/{pool}")
         for name, kind, content in [("guest.bin", "firmware", HALT), ("base.raw", "disk", BASE.content())]:
             (lab.shared / name).write_bytes(content)
-            lab.cli_once(f"image import /shared/{name} --pool shared --kind {kind}")
+            lab.create_once(f"image import /shared/{name} --pool shared --kind {kind}")
         add_repository(lab, "nas")
         self.api = {user: lab.client(user, f"--grant operator:tag={user}") for user in USERS}
         self.admin = self.api[ADMIN] = lab.client(ADMIN, "--role admin")
@@ -46,7 +46,7 @@ class SharedSite(Site):
         vms = [lab.get(f"/vms/{guest.name}") for guest in guests]
         self.foreign = [word for vm in vms for word in (vm["name"], vm["id"], f"vmids/{vm['vmid']}")]
         # Guests of earlier runs.
-        self.foreign += [backup["vm_uuid"] for backup in lab.get("/backups", repo="vault")["backups"]]
+        self.foreign += [backup["vm_uuid"] for backup in lab.backups("vault")]
         # The VM that fills a pool.
         self.foreign += ["ballast", "vmids/9000"]
 
@@ -55,6 +55,8 @@ class SharedSite(Site):
             api.url = self.lab.urls[NODES.index(node)]
 
     def get(self, path, **params):
+        if path == "/backups":
+            return {"backups": self.lab.backups(**params)}
         answer = self.lab.get(path, **params)
         return {"vms": [vm for vm in answer["vms"] if vm["name"] in NAMES]} if path == "/vms" else answer
 
@@ -93,7 +95,7 @@ class SharedSite(Site):
             for snapshot in (self.repository / "snapshots").iterdir():
                 snapshot.unlink()
         if "nas" not in [repo["name"] for repo in self.get("/backup-repos")["repos"]]:
-            self.lab.cli("backup repo create nas --url /shared/nas --password-file /shared/password")
+            self.lab.create("backup repo create nas --url /shared/nas --password-file /shared/password")
 
 
 class Workload:
