@@ -87,7 +87,8 @@ def megabits(subject, seconds, *flags):
 
 class Report:
     def __init__(self, rounds, path):
-        self.rounds, self.path, self.rows = rounds, path, []
+        self.rounds, self.path = rounds, path
+        self.rows = json.loads(path.read_text()) if path.exists() else []
 
     def compare(self, names, measure, ours, theirs, rounds=None):
         """`measure` returns one figure for each name. The two subjects take turns."""
@@ -204,6 +205,16 @@ def measure_here(options):
             measure(cluster, options, cleanup)
 
 
+def measure_in_nodes(options):
+    """`many` gets a node of its own. By the real clock, its guests share one CPU so slowly that systemd gives up."""
+    crowded = {"HOLDFAST_NODE_CLOCK": "instructions", "HOLDFAST_NODE_MEMORY": str(2048 + 320 * options.count)}
+    for parts, node in (set(options.parts) - {"many"}, {}), (set(options.parts) & {"many"}, crowded):
+        arguments = "--rows", options.rows, "--parts", ",".join(parts)
+        if parts and (status := in_emulated_node("bench_containers", options.rows.parent, *arguments, node=node)):
+            return status
+    return 0
+
+
 def main():
     options = parse()
     if options.prepare:
@@ -213,9 +224,7 @@ def main():
     with tempfile.TemporaryDirectory(prefix="bench.", dir=CACHE) as directory:
         options.rows = Path(directory, "rows")
         try:
-            if is_native():
-                return measure_here(options)
-            return in_emulated_node("bench_containers", Path(directory), "--rows", options.rows)
+            return measure_here(options) if is_native() else measure_in_nodes(options)
         finally:
             if options.rows.exists():
                 show([with_aim(row) for row in json.loads(options.rows.read_text())], options)

@@ -23,15 +23,18 @@ def prepare_node():
     run(TOP / "tests/in-node", "--prepare")
 
 
-def in_emulated_node(module, writable, *arguments, **variables):
-    """Runs `module` with this program's arguments and `arguments`, and returns the exit status."""
+def in_emulated_node(module, writable, *arguments, node=(), **variables):
+    """Runs `module` with this program's arguments and `arguments`, and returns the exit status.
+
+    `node` has defaults for the variables of tests/in-node.
+    """
     kept = [f"{key}={value}" for key, value in {**os.environ, **variables}.items()
             if key.startswith("HOLDFAST_") or key in ("PATH", "PYTHONPYCACHEPREFIX")]
     command = [*kept, "unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh",
                sys.executable, "-m", module, *sys.argv[1:], *map(str, arguments)]
     queue = writable / "queue"
     queue.write_text(f"{module}\tenv\t{HERE}\t{shlex.join(command)}\n")
-    settings = {"HOLDFAST_NODE_LIMIT": str(4 * 3600), "HOLDFAST_NODE_TRIES": "1",
+    settings = {"HOLDFAST_NODE_LIMIT": str(4 * 3600), "HOLDFAST_NODE_TRIES": "1", **dict(node),
                 "HOLDFAST_PATCHED_QEMU": subprocess.check_output([TOP / "deploy/qemu-patched"], text=True).strip()}
     return subprocess.run([TOP / "tests/in-node", queue], stdout=sys.stderr,
                           env={**settings, **os.environ, "HOLDFAST_NODE_WRITABLE": str(writable)}).returncode

@@ -6,9 +6,10 @@ import re
 import subprocess
 import time
 import tomllib
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from contextlib import suppress
 from pathlib import Path
+from threading import Event
 
 from cluster import descendants, run
 from guests import kernel
@@ -35,12 +36,15 @@ def boot(subjects):
     """Starts all at once, and returns the seconds until the last has answered."""
     def one(subject):
         subject.start()
-        while not subject.answers():
+        while not (subject.answers() or ended.is_set()):
             assert time.monotonic() - began < LONG, f"{subject.name} does not answer:\n{subject.log()[-3000:]}"
             time.sleep(0.02 * len(subjects))
-    began = time.monotonic()
+    began, ended = time.monotonic(), Event()
     with ThreadPoolExecutor(len(subjects)) as pool:
-        list(pool.map(one, subjects))
+        done, _ = wait([pool.submit(one, subject) for subject in subjects], return_when=FIRST_EXCEPTION)
+        ended.set()
+    for future in done:
+        future.result()
     return time.monotonic() - began
 
 
