@@ -43,6 +43,8 @@ def test_a_backup_restores_the_container_and_single_files(lab, box, repo, adopt,
 
     lab.ctl("backup", "files", "get", box.name, "/disk0/www/original", tmp_path / "restored", *repo, limit=UNPACK)
     assert (tmp_path / "restored").read_bytes() == original
+    volumes = lab.ctl("backup", "files", "ls", box.name, *repo, limit=UNPACK).stdout
+    assert volumes.splitlines()[1].split()[:2] == ["/disk0", "/"]
 
     copy = adopt("restored")
     lab.ctl("backup", "restore", box.name, "--as", copy.name, "--node", "node2", *repo)

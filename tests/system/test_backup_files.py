@@ -180,6 +180,8 @@ def test_xfs_btrfs_ntfs_and_lvm_across_two_disks_are_read(machines, repo, tmp_pa
     for volume, data in expected.items():
         assert files(machines, "get", "mixed", f"/{volume}/data", "-").stdout == data, volume
     assert b"does not start with a volume" in files(machines, "ls", "mixed", "/data", code=3).stderr
+    absent = files(machines, "get", "mixed", "/disk9/data", "-", code=3).stderr
+    assert b"no volume `disk9`" in absent and b"/lvm:guest:root" in absent
     assert b"no known file system" in files(machines, "ls", "mixed", "/disk4", code=4).stderr
     files(machines, "get", "mixed", "/disk0p1/absent", "-", code=3)
 

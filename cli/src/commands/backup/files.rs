@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use proto::v1;
 use proto::v1::backup_files_client::BackupFilesClient;
+use proto::{Reason, v1};
 use tonic::Streaming;
 use tonic::transport::Channel;
 
+use super::volumes::{self, Mounts};
 use super::{ANSWER_MAX, short_id, values};
+use crate::args::Format;
 use crate::connect::Session;
 use crate::failure::{Exit, Failure, printable};
 use crate::output;
@@ -83,14 +85,42 @@ pub(super) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let (id, path) = (id.unwrap_or_default(), path.unwrap_or_default());
             let request =
                 v1::ListBackupFilesRequest { vm, repo, id, at_unix_ms: at, path, offset, limit };
-            list(session, request).await
+            match list(session, request.clone()).await {
+                Err(failure) => Err(explain(session, failure, request).await),
+                Ok(()) => Ok(()),
+            }
         }
         Command::Get { source: Source { vm, repo, at, id }, path, dest, force } => {
             let id = id.unwrap_or_default();
             let request = v1::DownloadBackupFileRequest { vm, repo, id, at_unix_ms: at, path };
-            get(session, request, dest.unwrap_or_else(|| PathBuf::from(".")), force).await
+            let dest = dest.unwrap_or_else(|| PathBuf::from("."));
+            let Err(failure) = get(session, request.clone(), dest, force).await else {
+                return Ok(());
+            };
+            let v1::DownloadBackupFileRequest { vm, repo, id, at_unix_ms, path } = request;
+            let request =
+                v1::ListBackupFilesRequest { vm, repo, id, at_unix_ms, path, offset: 0, limit: 0 };
+            Err(explain(session, failure, request).await)
         }
     }
+}
+
+/// If the request's path was not found, lists the backup's volumes to give a better remedy.
+async fn explain(
+    session: &Session,
+    failure: Failure,
+    mut request: v1::ListBackupFilesRequest,
+) -> Failure {
+    let (vm, path) = (request.vm.clone(), std::mem::take(&mut request.path));
+    if path.is_empty() || failure.reason.as_deref() != Some(Reason::NotFound.as_str()) {
+        return failure;
+    }
+    let mut client = client(session);
+    let Ok(list) = session.call("list the volumes", client.list(request)).await else {
+        return failure;
+    };
+    let mounts = volumes::mounts(session, &vm, &list).await;
+    volumes::explain(failure, &path, &list.volumes, &mounts)
 }
 
 fn client(session: &Session) -> BackupFilesClient<Channel> {
@@ -113,25 +143,31 @@ async fn list(session: &Session, mut request: v1::ListBackupFilesRequest) -> Res
             _ => break v1::BackupFileList { entries, ..page },
         }
     };
-    output::print(session.global.output, &list, table)?;
+    let mounts = if list.path.is_empty() && session.global.output == Format::Table {
+        volumes::mounts(session, &request.vm, &list).await
+    } else {
+        Mounts::new()
+    };
+    output::print(session.global.output, &list, |list| table(list, &mounts))?;
     if let Some(offset) = list.next_offset {
         eprintln!("the directory has more entries: continue with --offset {offset}");
     }
     Ok(())
 }
 
-fn table(list: &v1::BackupFileList) -> String {
+fn table(list: &v1::BackupFileList, mounts: &Mounts) -> String {
     let table = if list.path.is_empty() {
         let rows = list.volumes.iter().map(|volume| {
             [
                 format!("/{}", volume.name),
+                output::or_dash(mounts.get(&volume.name).map_or("", String::as_str)),
                 output::or_dash(&volume.file_system),
                 output::or_dash(&volume.label),
                 output::size(volume.size_bytes),
                 output::or_dash(&volume.obstacle),
             ]
         });
-        let headings = ["VOLUME", "FILE SYSTEM", "LABEL", "SIZE", "NOT READABLE"];
+        let headings = ["VOLUME", "MOUNTED AT", "FILE SYSTEM", "LABEL", "SIZE", "NOT READABLE"];
         output::columns(headings, rows.map(|row| row.map(|cell| printable(&cell))))
     } else {
         output::columns(["MODE", "OWNER", "SIZE", "MODIFIED", "NAME"], list.entries.iter().map(row))

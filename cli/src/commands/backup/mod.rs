@@ -6,6 +6,7 @@ mod list;
 mod repo;
 mod restore;
 mod values;
+mod volumes;
 
 use std::time::Duration;
 
