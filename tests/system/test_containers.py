@@ -53,6 +53,11 @@ def test_an_oci_image_runs_as_a_container(machines, registry, console, tmp_path)
     def container(*args, **options):
         return machines.ctl("container", *args, limit=LONG, **options)
 
+    def refused(code, text, *args):
+        ran = container(*args, stdin="\n", check=False)
+        assert ran.returncode == code and text in ran.stderr, ran
+        return ran
+
     def wait_for(key, value):
         def holds():
             time.sleep(2)
@@ -69,14 +74,21 @@ def test_an_oci_image_runs_as_a_container(machines, registry, console, tmp_path)
     container("registry", "set", registry.address, "--insecure", "--user", oci.USER, "--password-file", "-",
               stdin=oci.PASSWORD)
     assert oci.PASSWORD not in container("registry", "list", "-o", "json").stdout
-    container("create", "app", "--oci", f"{registry.address}/app:1", "--disk", "64MiB", "--volume", "/data=32MiB",
-              "--memory", "256MiB", "--env", "PLACE=cluster", "--no-network", "--start")
+    assert "none or not verified" in container("registry", "list").stdout
+    made = container("create", "app", "--oci", f"{registry.address}/app:1", "--disk", "64MiB", "--volume",
+                     "/data=32MiB", "--memory", "256MiB", "--env", "PLACE=cluster", "--no-network", "--start")
+    assert made.stderr.count("unpacking ") == 1, made.stderr
 
     status = wait_for("health", "unhealthy")
     assert (status["kind"], status["state"]) == ("application", "running") and status["image"].endswith(digest)
     script = "cat seed -; grep -c ' /data ext4 ' /proc/mounts; echo $PLACE >&2; touch ready; exit 3"
     ran = container("exec", "app", "-i", "--", "sh", "-c", script, stdin="input\n", check=False)
-    assert (ran.returncode, ran.stdout, ran.stderr) == (3, "seed\ninput\n1\n", "cluster\n")
+    # Under load, an init that is slow to answer looks like one that boots.
+    stderr = ran.stderr.removeprefix("waiting for app to boot\n")
+    assert (ran.returncode, ran.stdout, stderr) == (3, "seed\ninput\n1\n", "cluster\n")
+    refused(2, "leave out -t", "exec", "app", "-it", "sh")
+    assert "error" in json.loads(refused(3, "cannot run absent", "exec", "app", "-o", "json", "--", "absent").stdout)
+    refused(4, "cannot run /data/ready", "exec", "app", "--", "/data/ready")
     wait_for("health", "healthy")
     assert container("logs", "app").stdout.splitlines() == ["says hello cluster as 1000:1001 in /data", "complaint"]
 
@@ -84,9 +96,14 @@ def test_an_oci_image_runs_as_a_container(machines, registry, console, tmp_path)
     container("cp", tmp_path / "in", "app:/data/copy")
     container("cp", "app:/data/copy", tmp_path / "out")
     assert (tmp_path / "out").read_bytes() == (tmp_path / "in").read_bytes()
+    refused(2, "`app:PATH`", "cp", tmp_path / "in", "app")
+    (tmp_path / "empty").mkdir()
+    refused(4, "cannot copy a directory onto a file", "cp", tmp_path / "empty", "app:/data/copy")
+    assert "grows by itself" in machines.ctl("vm", "disk", "resize", "app", "1", "+8MiB", limit=LONG).stderr
 
     machines.ctl("vm", "shutdown", "app", "--limit", "300s", limit=LONG)
     assert "stopped by USR1" in container("logs", "app").stdout
+    refused(4, "cannot open a shell", "shell", "app")
 
 
 @pytest.mark.needs("virtualization")

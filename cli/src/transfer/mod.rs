@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
-pub(crate) use bar::Bar;
+pub(crate) use bar::{Bar, Steps};
 use pieces::Pieces;
 
 use crate::failure::{Exit, Failure};
@@ -21,6 +21,7 @@ use crate::failure::{Exit, Failure};
 pub(crate) struct Exchange<Req> {
     requests: mpsc::Sender<Req>,
     piece: fn(v1::FilePiece) -> Req,
+    prints_steps: bool,
 }
 
 /// Returns the exchange, and the stream of requests to make the call with. `piece` wraps a piece in
@@ -32,10 +33,15 @@ pub(crate) fn exchange<Req>(
     let (requests, stream) = mpsc::channel(4);
     // The channel is new, so it has room.
     let _ = requests.try_send(header);
-    (Exchange { requests, piece }, ReceiverStream::new(stream))
+    (Exchange { requests, piece, prints_steps: false }, ReceiverStream::new(stream))
 }
 
 impl<Req> Exchange<Req> {
+    /// Without a terminal, prints each step once instead of nothing.
+    pub(crate) fn printing_steps(self) -> Self {
+        Self { prints_steps: true, ..self }
+    }
+
     /// Serves the node until it sends a response without an event, and returns that response.
     /// `locate` gives the path of a file that the node asks for (`-` is standard input), or the
     /// reason why it is not sent.
@@ -48,7 +54,7 @@ impl<Req> Exchange<Req> {
     ) -> Result<Resp, Failure> {
         let failed = |status: Status| Failure::status(what, &status);
         let mut responses = call.await.map_err(failed)?.into_inner();
-        let bar = Bar::new();
+        let (bar, mut steps) = (Bar::new(), Steps::default());
         let mut sending = Box::pin(self.send(None));
         loop {
             let response = tokio::select! {
@@ -65,6 +71,9 @@ impl<Req> Exchange<Req> {
             }
             if let Some(progress) = &event.progress {
                 bar.show(progress);
+                if self.prints_steps {
+                    steps.show(&bar, progress);
+                }
             }
         }
     }

@@ -164,6 +164,7 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
     });
     let what = format!("create container {}", args.name);
     let mut client = ContainerImagesClient::new(session.channel.clone());
+    let exchange = exchange.printing_steps();
     let answer = exchange.run(&what, client.create(requests), |it| it.event.take(), locate).await;
     let made = answer.map_err(blame_start)?.created.unwrap_or_default();
     if !args.dry_run {

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::values;
+use super::{boot, values};
 use crate::args::Format;
 use crate::connect::Session;
 use crate::failure::{Exit, Failure};
@@ -47,7 +47,8 @@ pub(crate) struct Args {
     /// Pass standard input to the program
     #[arg(short = 'i', long, alias = "interactive")]
     stdin: bool,
-    /// Run the program on a terminal, which merges standard error into standard output
+    /// Run the program on a terminal, which merges standard error into standard output. With -i,
+    /// standard input must be a terminal
     #[arg(short, long)]
     tty: bool,
     /// The program and its arguments
@@ -78,7 +79,14 @@ pub(super) async fn shell(session: &Session, place: Shell) -> Result<(), Failure
 }
 
 pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
-    let what = format!("run a command in container {}", args.place.name);
+    let action = if args.command.is_empty() { "open a shell" } else { "run a command" };
+    let what = format!("{action} in container {}", args.place.name);
+    // A terminal has no reliable end of input, so the program could wait forever.
+    if args.stdin && args.tty && !std::io::stdin().is_terminal() {
+        return Err(Failure::new(Exit::Usage, format!("cannot {what}"))
+            .why("-i with -t needs a terminal, but standard input is not one")
+            .remedy("leave out -t; over SSH, use `ssh -t`"));
+    }
     let format = session.global.output;
     let mut kept = (format != Format::Table && !args.tty).then(Kept::default);
     let limit = session.global.timeout.unwrap_or(Duration::MAX);
@@ -107,13 +115,13 @@ async fn attach(
     args: Args,
     kept: Option<&mut Kept>,
 ) -> Result<i32, Failure> {
-    let (stdin, tty) = (args.stdin, args.tty);
+    let (name, stdin, tty) = (args.place.name.clone(), args.stdin, args.tty);
     let (requests, stream) = mpsc::channel(4);
     let resizing = send_sizes(&requests, tty);
     // The channel is new, so it has room.
     let _ = requests.try_send(first_message(args));
     let mut client = ContainersClient::new(session.channel.clone());
-    let answer = client.exec(ReceiverStream::new(stream)).await;
+    let answer = boot::with_notice(session, &name, client.exec(ReceiverStream::new(stream))).await;
     let responses = answer.map_err(|status| Failure::status(what, &status))?.into_inner();
     let terminated = wait::termination();
     let raw = if stdin && tty { RawMode::enter() } else { Ok(None) };

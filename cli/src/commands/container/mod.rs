@@ -1,5 +1,6 @@
 //! `clusterctl container`. A container is a VM, so its lifecycle commands are those of `clusterctl vm`.
 
+mod boot;
 mod copy;
 mod create;
 mod exec;
@@ -60,6 +61,9 @@ pub(crate) enum Command {
         name: String,
     },
     /// Start containers
+    ///
+    /// Returns when the container's VM runs, before its program does. `container list` shows
+    /// `started` while the kernel boots, and `running` once the program runs.
     #[command(
         mut_args(reword),
         after_help = "Examples:
@@ -111,6 +115,12 @@ pub(crate) enum Command {
     /// unchanged, and clusterctl exits with its exit code. With -o json or -o yaml, the first 1 MiB of
     /// each is printed as text when it has exited. The program gets SIGHUP if clusterctl ends first
     /// or the container migrates.
+    ///
+    /// If the program cannot start, the exit code is clusterctl's own, as with `vm exec`, and not
+    /// Docker's 125 to 127: 3 if the container, the program or the working directory does not
+    /// exist, and 4 if the container is not running or the file is not executable. A program can
+    /// exit with these codes too. To tell them apart, use -o json without -t: it prints `exit_code`
+    /// if the program has exited, and `error` otherwise.
     #[command(after_help = "Examples:
   clusterctl container exec web -- nginx -t
   clusterctl container exec db -it --user postgres -- psql
@@ -274,9 +284,10 @@ async fn logs(
     what: &str,
     request: v1::ContainerLogsRequest,
 ) -> Result<(), Failure> {
-    let follow = request.follow;
+    let (name, follow) = (request.vm.clone(), request.follow);
     let mut client = ContainersClient::new(session.channel.clone());
-    let mut log = session.call_within(BOOT_LIMIT, what, client.logs(request)).await?;
+    let call = boot::with_notice(session, &name, client.logs(request));
+    let mut log = session.call_within(BOOT_LIMIT, what, call).await?;
     let print = async {
         while let Some(part) = log.message().await.map_err(|it| Failure::status(what, &it))? {
             output::bytes(&part.data)?;

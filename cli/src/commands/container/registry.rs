@@ -122,7 +122,7 @@ impl Settings {
 fn table(registries: &[v1::Registry]) -> String {
     let rows = registries.iter().map(|registry| {
         let trust = match (registry.insecure, registry.own_ca) {
-            (true, _) => "not verified",
+            (true, _) => "none or not verified",
             (false, true) => "own CA",
             (false, false) => "node's CAs",
         };

@@ -8,7 +8,7 @@ use tonic::Status;
 use crate::connect::Session;
 use crate::failure::{Exit, Failure, printable};
 use crate::output;
-use crate::transfer::Bar;
+use crate::transfer::{Bar, Steps};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -45,13 +45,14 @@ async fn update(
     let failed = |status: Status| Failure::status(what, &status);
     let mut client = ContainerImagesClient::new(session.channel.clone());
     let mut responses = client.update(request).await.map_err(failed)?.into_inner();
-    let bar = Bar::new();
+    let (bar, mut steps) = (Bar::new(), Steps::default());
     while let Some(response) = responses.message().await.map_err(failed)? {
         if let Some(result) = response.result {
             return Ok(result);
         }
         if let Some(progress) = &response.progress {
             bar.show(progress);
+            steps.show(&bar, progress);
         }
     }
     Err(Failure::new(Exit::Failed, format!("cannot {what}"))

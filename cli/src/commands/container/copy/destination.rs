@@ -8,12 +8,13 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, open, renameat};
 use nix::sys::stat::Mode;
 use tempfile::TempDir;
 
-use super::at;
 use super::unpack::{TOP, open_directory};
+use super::{DIRECTORY_ONTO_FILE, at, lookup_error, missing};
 
 /// Dropping it removes whatever was not committed.
 #[derive(Debug)]
@@ -23,7 +24,9 @@ pub(super) struct Destination {
     name: OsString,
     /// The same place, for messages.
     path: PathBuf,
-    needs_directory: bool,
+    only_contents: bool,
+    /// The destination as it was given, if it names a directory that does not exist.
+    new_directory: Option<PathBuf>,
     staging: OwnedFd,
     staging_path: TempDir,
 }
@@ -37,7 +40,7 @@ impl Destination {
     pub(super) fn new(to: &Path, own_name: Option<&str>) -> io::Result<Self> {
         let beside = || {
             let parent = to.parent().filter(|it| !it.as_os_str().is_empty());
-            let name = to.file_name().ok_or_else(|| io::Error::from(ErrorKind::NotFound))?;
+            let name = to.file_name().ok_or_else(|| missing(to))?;
             Ok::<_, io::Error>((parent.unwrap_or(Path::new(".")), name))
         };
         // With a trailing slash, this follows a symbolic link.
@@ -53,8 +56,9 @@ impl Destination {
             }
             Ok(_) => return Err(unusable("the destination is not a regular file or a directory")),
             Err(error) if error.kind() == ErrorKind::NotFound => (false, beside()?),
-            Err(error) => return Err(error),
+            Err(error) => return Err(at(to, &error)),
         };
+        parent.metadata().map_err(|error| lookup_error(parent, &error))?;
         let text = to.to_string_lossy();
         let names_directory = text.ends_with('/') || text.ends_with("/.");
         let path = parent.join(name);
@@ -69,7 +73,8 @@ impl Destination {
             parent: open(parent, flags, Mode::empty())?,
             name: name.to_owned(),
             path,
-            needs_directory: own_name.is_none() || (names_directory && !is_directory),
+            only_contents: own_name.is_none(),
+            new_directory: (names_directory && !is_directory).then(|| to.to_owned()),
             staging: open_directory(AT_FDCWD, staging_path.path().as_os_str())?,
             staging_path,
         })
@@ -85,10 +90,11 @@ impl Destination {
         let found = staged.symlink_metadata().map_err(|_| {
             io::Error::other("the source is not a regular file, a directory or a symbolic link")
         })?;
-        if self.needs_directory && !found.is_dir() {
-            return Err(unusable(
-                "the source is not a directory; create the destination directory first, or name a file",
-            ));
+        if self.only_contents && !found.is_dir() {
+            return Err(unusable("the source is not a directory"));
+        }
+        if let Some(directory) = self.new_directory.as_deref().filter(|_| !found.is_dir()) {
+            return Err(missing(directory));
         }
         let from = Spot { parent: &self.staging, name: OsStr::new(TOP), path: staged };
         merge(&from, &Spot { parent: &self.parent, name: &self.name, path: self.path })
@@ -108,7 +114,14 @@ fn merge(from: &Spot<'_>, to: &Spot<'_>) -> io::Result<()> {
     let opened = (open_directory(from.parent, from.name), open_directory(to.parent, to.name));
     let (Ok(source), Ok(target)) = opened else {
         let renamed = renameat(from.parent, from.name, to.parent, to.name);
-        return renamed.map_err(|error| at(&to.path, &error.into()));
+        return renamed.map_err(|errno| {
+            let error = match errno {
+                Errno::ENOTDIR => io::Error::other(DIRECTORY_ONTO_FILE),
+                Errno::EISDIR => io::Error::other("cannot copy a file onto a directory"),
+                other => io::Error::from(other),
+            };
+            at(&to.path, &error)
+        });
     };
     for entry in fs::read_dir(&from.path)? {
         let name = entry?.file_name();

@@ -19,10 +19,11 @@ use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 
 use self::destination::Destination;
 use self::pack::Upload;
+use super::boot;
 use crate::args::Format;
 use crate::connect::Session;
 use crate::failure::{Exit, Failure, printable};
@@ -30,6 +31,7 @@ use crate::transfer::Bar;
 use crate::{output, wait};
 
 const CHUNK_BYTES: usize = 64 << 10;
+const DIRECTORY_ONTO_FILE: &str = "cannot copy a directory onto a file";
 /// How long an interrupted copy waits for its thread before it removes the files.
 const STOP_LIMIT: Duration = Duration::from_secs(2);
 
@@ -101,6 +103,12 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
             let what = format!("copy {} to {vm}:{path}", output::source(&from));
             session.within(&what, copy_in(session, &what, &from, &vm, &path)).await
         }
+        (Place::Local(_), Place::Local(to)) => {
+            let name = to.to_str().filter(|it| it.parse::<proto::Name>().is_ok()).unwrap_or("NAME");
+            Err(Failure::new(Exit::Usage, "cannot copy")
+                .why("neither path is in a container")
+                .remedy(format!("write the path in the container as `{name}:PATH`")))
+        }
         _ => Err(Failure::new(Exit::Usage, "cannot copy")
             .why("exactly one of the two paths must be NAME:PATH")
             .remedy("between two containers, pipe `cp NAME:PATH -` into `cp - NAME:PATH`")),
@@ -119,6 +127,24 @@ fn local_failure(what: &str, error: &io::Error) -> Failure {
 /// Adds the path to an error's message.
 fn at(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+fn missing(path: &Path) -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, format!("{} does not exist", path.display()))
+}
+
+/// As [`at`], in plainer words for a path that does not exist.
+fn lookup_error(path: &Path, error: &io::Error) -> io::Error {
+    if error.kind() == io::ErrorKind::NotFound { missing(path) } else { at(path, error) }
+}
+
+/// The container's init passes on its tar library's words for a directory that meets a file.
+fn upload_failure(what: &str, status: &Status) -> Failure {
+    let failure = Failure::status(what, status);
+    match status.message().split_once(": File exists (os error 17) when creating dir") {
+        Some((place, _)) => failure.why(format!("{place}: {DIRECTORY_ONTO_FILE}")),
+        None => failure,
+    }
 }
 
 /// As `cp`, it prints nothing for people.
@@ -166,7 +192,8 @@ impl<'a> Download<'a> {
         from: v1::ContainerPath,
     ) -> Result<Self, Failure> {
         let mut client = ContainersClient::new(session.channel.clone());
-        let parts = session.call_within(super::BOOT_LIMIT, what, client.copy_out(from)).await?;
+        let call = boot::with_notice(session, &from.vm, client.copy_out(from.clone()));
+        let parts = session.call_within(super::BOOT_LIMIT, what, call).await?;
         Ok(Self { what, parts, complete: false })
     }
 
@@ -262,14 +289,14 @@ async fn copy_in(
 async fn send(
     session: &Session,
     what: &str,
-    (vm, upload): (&str, Upload),
+    (name, upload): (&str, Upload),
     progress: &mut Progress,
     mut skipped: Skipped,
 ) -> Result<Skipped, Failure> {
     let failed = |error: io::Error| local_failure(what, &error);
     let (sender, mut archive) = pipe::pipe().map_err(failed)?;
     let out = File::from(sender.into_blocking_fd().map_err(failed)?);
-    let (vm, path) = (vm.to_owned(), upload.path.clone());
+    let (vm, path) = (name.to_owned(), upload.path.clone());
     let packing = spawn_blocking(move || upload.pack(out, &mut skipped).map(|()| skipped));
     let (requests, stream) = mpsc::channel(4);
     let mut packed = Skipped::default();
@@ -290,8 +317,8 @@ async fn send(
     };
     let mut client = ContainersClient::new(session.channel.clone());
     tokio::select! {
-        answer = client.copy_in(ReceiverStream::new(stream)) => {
-            answer.map_err(|status| Failure::status(what, &status))?;
+        answer = boot::with_notice(session, name, client.copy_in(ReceiverStream::new(stream))) => {
+            answer.map_err(|status| upload_failure(what, &status))?;
         }
         Err(error) = supply => return Err(failed(error)),
     }

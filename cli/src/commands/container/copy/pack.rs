@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::libc;
 use tar::{Builder, Header};
 
-use super::{CHUNK_BYTES, Skipped, at, own_name};
+use super::{CHUNK_BYTES, Skipped, at, lookup_error, own_name};
 
 /// One archive: `source` as the entry `top`, to be unpacked at `path` in the container.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(super) fn plan(source: &Path, path: &str) -> io::Result<Vec<Upload>> {
         path: path.to_owned(),
     };
     if source.as_os_str() != "-" {
-        source.symlink_metadata()?;
+        source.symlink_metadata().map_err(|error| lookup_error(source, &error))?;
     }
     if let Some(name) = own_name(&source.to_string_lossy()) {
         return Ok(vec![upload(source, OsStr::new(name), path)]);

@@ -100,6 +100,23 @@ fn a_file_goes_into_a_directory_or_takes_the_name() {
 }
 
 #[test]
+fn errors_name_the_path_and_the_cause() {
+    let scene = Scene::new();
+    let (file, tree) = (archive(&[(FILE, "a", "new")]), archive(&[(DIRECTORY, "a/", "")]));
+    for (to, sent, expected) in [
+        ("nodir/", &file, "/nodir/ does not exist"),
+        ("no/dir/x", &file, "/no/dir does not exist"),
+        ("outside/secret", &tree, "/secret: cannot copy a directory onto a file"),
+    ] {
+        let error = scene.copy("/a", to, sent).unwrap_err().to_string();
+        assert!(error.ends_with(expected), "{error}");
+    }
+    scene.assert_outside_is_untouched();
+    let error = pack::plan(&scene.path("missing"), "/").unwrap_err().to_string();
+    assert!(error.ends_with("/missing does not exist"), "{error}");
+}
+
+#[test]
 fn a_directory_is_created_or_merged() {
     let scene = Scene::new();
     let tree = archive(&[(DIRECTORY, "d/", ""), (DIRECTORY, "d/s/", ""), (FILE, "d/s/f", "new")]);
