@@ -33,7 +33,8 @@ pub(crate) enum Command {
     },
     /// Grow a raw disk of a running or stopped VM
     ///
-    /// A disk cannot shrink. Grow the partition and the file system in the guest afterwards.
+    /// A disk cannot shrink. Grow the partition and the file system in the guest afterwards. A
+    /// container's file system grows by itself.
     #[command(
         after_help = "Examples:\n  clusterctl vm disk resize web data/web.raw 40GiB\n  clusterctl vm disk resize web 0 +10GiB"
     )]

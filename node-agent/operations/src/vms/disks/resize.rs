@@ -132,8 +132,12 @@ pub async fn finish_resize(
         return Err(Failure::new(Reason::WrongState, format!("VM `{vm}` has no process")));
     }
     let spec = parse(vm, &subject.document(vms).await?.value)?;
-    let is_sata = match find_disk(&spec, image) {
-        Ok(disk) => spec.bus_of(disk) == proto::DiskBus::Sata,
+    let advice = match find_disk(&spec, image) {
+        Ok(disk) if disk.mount.is_some() => "its file system grows by itself",
+        Ok(disk) if subject.running && spec.bus_of(disk) == proto::DiskBus::Sata => {
+            "reboot the guest, then grow its partition and file system"
+        }
+        Ok(_) => "now grow its partition and file system",
         Err(failure) => return Ok(Cleaned::Failed(failure)),
     };
     let size = match grow(vms, &subject, image, size_bytes).await {
@@ -151,10 +155,7 @@ pub async fn finish_resize(
             false => Ok(Cleaned::Failed(failure.with_remedy_after("; ", again))),
         };
     }
-    let first = if subject.running && is_sata { "reboot the guest, then" } else { "now" };
-    cleanup
-        .task
-        .log(format!("{vm}: disk {image} has {size}; {first} grow its partition and file system"));
+    cleanup.task.log(format!("{vm}: disk {image} has {size}; {advice}"));
     Ok(Cleaned::Done)
 }
 
