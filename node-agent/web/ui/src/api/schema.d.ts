@@ -6525,7 +6525,7 @@ export interface components {
                     /** @description Let the VMs of an overlay reach the outside with the address of their node. Default: true on an overlay. */
                     nat?: boolean;
                     /**
-                     * @description Let the VMs of an overlay reach the nodes' NFS, Ceph and iSCSI servers through NAT. A server that checks only the client's address then gives them the disks of all VMs.
+                     * @description Let the VMs of an overlay reach the nodes' NFS, SMB, Ceph and iSCSI servers through NAT. A server that checks only the client's address then gives them the disks of all VMs.
                      * @default false
                      */
                     reach_storage?: boolean;
@@ -6558,6 +6558,11 @@ export interface components {
             /** Format: int64 */
             cpus: number;
             draining: boolean;
+            /**
+             * Format: int64
+             * @description `reserved_memory` of its document; VMs get `memory_bytes` less this
+             */
+            extra_reserve_bytes: number;
             /** @description svm | vmx | pvm | none */
             kvm: string;
             /** @description of its document */
@@ -6572,7 +6577,10 @@ export interface components {
             lease_age_ms?: number;
             /** @description empty: it has no extra links, or there is no recent report of it */
             links: components["schemas"]["NodeLink"][];
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description without the agent's own host reserve and huge pages
+             */
             memory_bytes: number;
             /**
              * Format: int64
@@ -6815,7 +6823,10 @@ export interface components {
              * @description The least time that was left of its lease in the last 5 minutes. Absent: there is no recent report.
              */
             lease_margin_ms?: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description offered to VMs: without the host reserve and huge pages, scaled by `memory.overcommit`
+             */
             memory_bytes: number;
             name: string;
             /**
@@ -7578,6 +7589,11 @@ export interface components {
              * @description of a node; 0 for a VM
              */
             ksm_saved_bytes: number;
+            /**
+             * Format: int64
+             * @description all memory of a node; 0 for a VM, and for a node of release 0.2.0
+             */
+            memory_total_bytes: number;
             /** Format: int64 */
             memory_used_bytes: number;
             /** Format: int64 */
@@ -8474,7 +8490,7 @@ export interface components {
             created?: components["schemas"]["CreateVmResponse"];
             event?: components["schemas"]["TransferEvent"];
         };
-        /** @description A virtual machine. The file name is the VM name. These changes apply immediately to a running VM: removing entries from `disks`, `cdroms` and `nics`, or appending new ones; device limits (`iops`, `bandwidth`); `cpus`, up to `cpus_max`; `memory`, between its value at start and `memory_max`; `description`, `tags`, `protected`, `keyboard`, `snapshots` and `startup`; and `ha`, except `ha.after` and `ha.ready`, which apply from the next start. To change anything else, or a container's NICs or disks with `mount`, stop the VM or use `--pending`. */
+        /** @description A virtual machine. The file name is the VM name. These changes apply immediately to a running VM: removing entries from `disks`, `cdroms` and `nics`, or appending new ones; device limits (`iops`, `bandwidth`); a disk's `backup`; a NIC's `guard` and `link_down`; `cpus`, up to `cpus_max`; `memory`, between its value at start and `memory_max`; `description`, `tags`, `vmid`, `protected`, `keyboard`, `snapshots` and `startup`; and `ha`, except `ha.after` and `ha.ready`, which apply from the next start. To change anything else, or a container's NICs or disks with `mount`, stop the VM or use `--pending`. */
         VmDocument: {
             /** @description Boot settings: direct kernel boot, a custom firmware image, or UEFI. Without `kernel` or `firmware`, the node's firmware (SeaBIOS or OVMF) boots the first disk. Default: BIOS boot from the first disk. */
             boot?: {
@@ -14397,7 +14413,7 @@ export interface operations {
     delete_vms_by_vm: {
         parameters: {
             query?: {
-                /** @description Also delete the VM's writable disks, its UEFI variables and their snapshots. */
+                /** @description Also delete the VM's writable disks, UEFI variables and TPM state, and their snapshots. */
                 with_disks?: boolean;
             };
             header?: never;

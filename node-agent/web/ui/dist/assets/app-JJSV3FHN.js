@@ -1927,6 +1927,8 @@ var VM_FIELDS = [
 ];
 var useVms = (everyMs) => useResource(can("Vms.Select") && `/vms?fields=${VM_FIELDS.join(",")}`, { everyMs });
 var useNodes = (everyMs) => useResource(can("Nodes.List") && "/nodes", { everyMs });
+var totalMemory = (node) => node.usage?.memory_total_bytes || node.memory_bytes;
+var offeredMemory = (node) => Math.max(0, node.memory_bytes - node.extra_reserve_bytes);
 var isDown = ({ state }) => state === "fenced" || !readOnly.value && (state === "unknown" || state === "fencing");
 var isActive = ({ phase }) => ["starting", "started", "stopping", "migrating", "relocating"].includes(phase);
 function useMarkedVms(vms2) {
@@ -5305,13 +5307,13 @@ var COLUMNS8 = [
     title: "Memory",
     width: "22%",
     wideOnly: true,
-    cell: ({ name, usage, memory_bytes: total }) => usage ? /* @__PURE__ */ jsx54(
+    cell: (node) => node.usage ? /* @__PURE__ */ jsx54(
       Meter,
       {
-        label: `Memory of ${name}`,
-        value: usage.memory_used_bytes,
-        max: total,
-        text: `${bytes(usage.memory_used_bytes)} of ${bytes(total)}`
+        label: `Memory of ${node.name}`,
+        value: node.usage.memory_used_bytes,
+        max: totalMemory(node),
+        text: `${bytes(node.usage.memory_used_bytes)} of ${bytes(totalMemory(node))}`
       }
     ) : "\u2013"
   },
@@ -5922,10 +5924,11 @@ function Outage({ node }) {
 }
 var KVM = { svm: "AMD-V", vmx: "Intel VT-x", pvm: "PVM", none: "None" };
 function Summary({ node }) {
-  const { name, usage, cpus, memory_bytes: memory } = node;
+  const { name, usage, cpus } = node;
+  const memory = totalMemory(node);
   const protection = useHa().data?.nodes.find((it) => it.name === name)?.protection;
   const levels = useDocument(`nodes/${name}.toml`).data?.value?.fencing ?? [];
-  const assignable = memory * (node.memory_overcommit || 100) / 100;
+  const assignable = offeredMemory(node) * (node.memory_overcommit || 100) / 100;
   const labels = Object.entries(node.labels).map(([key2, value]) => `${key2}=${value}`);
   return /* @__PURE__ */ jsxs56(Fragment44, { children: [
     /* @__PURE__ */ jsxs56("div", { class: "grid small", children: [
@@ -7761,7 +7764,7 @@ function ClusterCapacity({ nodes, pools }) {
         href: "/nodes",
         format: bytes,
         used: sum(reporting, (node) => node.usage?.memory_used_bytes ?? 0),
-        total: sum(reporting, (node) => node.memory_bytes)
+        total: sum(reporting, totalMemory)
       }
     ),
     /* @__PURE__ */ jsx77(
@@ -7812,7 +7815,7 @@ var COLUMNS13 = [
     title: "Memory",
     width: "24%",
     wideOnly: true,
-    cell: ({ name, usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx77(Meter, { label: `Memory of ${name}`, value: usage.memory_used_bytes, max: memory_bytes }) : "\u2013"
+    cell: (node) => node.usage ? /* @__PURE__ */ jsx77(Meter, { label: `Memory of ${node.name}`, value: node.usage.memory_used_bytes, max: totalMemory(node) }) : "\u2013"
   },
   { title: "VMs", right: true, cell: (node) => node.vms.length }
 ];
@@ -9878,8 +9881,10 @@ var requestOf2 = (values) => ({
 });
 function NodeField({ except, ...field }) {
   const nodes = (useNodes().data?.nodes ?? []).filter(({ name }) => name !== except);
-  const options3 = nodes.map(({ name, state, memory_bytes, memory_reserved_bytes }) => {
-    const free = memory_bytes > 0 && `${bytes(Math.max(0, memory_bytes - memory_reserved_bytes))} of memory free`;
+  const options3 = nodes.map((node) => {
+    const { name, state, memory_bytes, memory_reserved_bytes } = node;
+    const freeBytes = Math.max(0, offeredMemory(node) - memory_reserved_bytes);
+    const free = memory_bytes > 0 && `${bytes(freeBytes)} of memory free`;
     const note = state === "online" ? free : state;
     return { value: name, label: note ? `${name} (${note})` : name, disabled: state !== "online" };
   });
