@@ -95,7 +95,10 @@ groups:
           summary: The disk under the data directory of {{ $labels.node }} is full.
 
       - alert: HoldfastNodeMemoryLow
-        expr: max by (job, node) (holdfast_node_memory_used_bytes / holdfast_node_memory_total_bytes) > 0.95
+        # A node of 0.2.0 does not report its total.
+        expr: >-
+          max by (job, node) (holdfast_node_memory_used_bytes
+          / (holdfast_node_memory_total_bytes or holdfast_node_memory_bytes)) > 0.95
         for: 10m
         labels: { severity: warning }
         annotations:

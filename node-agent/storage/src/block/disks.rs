@@ -118,7 +118,7 @@ impl BlockPool {
         let blank = initial.filter(|initial| initial.head.is_empty());
         let data_bytes = file.metadata().ok().map(|found| found.blocks().saturating_mul(512));
         let capacity_bytes = size_bytes.max(blank.map_or(0, |it| it.size_bytes));
-        let room = self.room_for(name, capacity_bytes, data_bytes)?;
+        let room = self.room_for_copy(name, capacity_bytes, data_bytes)?;
         let staged = self.stage(name, capacity_bytes, data_bytes)?;
         let image = self.context.reference(name);
         tracing::info!(%image, "copying the imported file to a volume");

@@ -29,11 +29,12 @@ impl BlockPool {
             // The driver allocates the whole volume, or refuses it.
             return Ok(u64::MAX);
         }
-        let usage = self.driver.usage()?;
-        if spec.kind == PoolKind::Rbd && usage.capacity_bytes == 0 {
-            // Ceph reports no space without a manager.
+        let usage = self.driver.usage();
+        if spec.kind == PoolKind::Rbd && !usage.as_ref().is_ok_and(|it| it.capacity_bytes > 0) {
+            // Ceph reports no space without a manager, and `ceph df` can fail while I/O works.
             return Ok(u64::MAX);
         }
+        let usage = usage?;
         // The extra quarter takes what is written between two checks.
         let kept = space::watermark_bytes(usage.capacity_bytes) / 4 * 5;
         let spare = usage.free_bytes.saturating_sub(kept);
@@ -66,6 +67,17 @@ impl BlockPool {
         self.spare_bytes(name, data_bytes)?;
         let (pool, name) = (self.clone(), name.to_owned());
         Ok(Room { pool, name, capacity_bytes, data_bytes, last: Mutex::default() })
+    }
+
+    /// As [`Self::room_for`], for a copy of a disk. ZFS compresses, so it may hold more than is free.
+    pub(super) fn room_for_copy(
+        &self,
+        name: &str,
+        capacity_bytes: u64,
+        data_bytes: Option<u64>,
+    ) -> Result<Room> {
+        let compresses = self.context.spec.kind == PoolKind::Zfs;
+        self.room_for(name, capacity_bytes, data_bytes.filter(|_| !compresses))
     }
 }
 

@@ -55,6 +55,19 @@ async fn a_full_clone_needs_room_for_its_data_and_a_linked_one_needs_none() {
 }
 
 #[tokio::test]
+async fn the_zeros_of_a_preallocated_disk_need_no_room() {
+    with_site("lvm-thin", SnapshotMode::Native, |site| {
+        let path = site.pools.create_disk("dir/a", DATA as u64).unwrap();
+        File::options().write(true).open(path).unwrap().write_all_at(&vec![0; DATA], 0).unwrap();
+        leave(site, 2 << 20);
+        let copy = begin(site, "dir/a", "b").unwrap();
+        copy.copy_all(&mut |_| Ok(())).unwrap();
+        copy.commit().unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_clone_ends_when_others_fill_its_pool() {
     with_site("lvm-thin", SnapshotMode::Native, |site| {
         sparse_source(site);

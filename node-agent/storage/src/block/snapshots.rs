@@ -41,7 +41,9 @@ impl BlockPool {
         let data_bytes = disk.data_bytes();
         // ZFS knows how much data a volume has, but not where.
         let needed_bytes = data_bytes.or_else(|| disk.hold.as_ref()?.allocated_bytes().ok()?);
-        let room = self.room_for(name, disk.size_bytes, needed_bytes)?;
+        // A disk without holes may be preallocated, and its zeros are not copied.
+        let likely_bytes = needed_bytes.filter(|bytes| *bytes < disk.size_bytes);
+        let room = self.room_for_copy(name, disk.size_bytes, likely_bytes)?;
         let staged = self.stage(name, disk.size_bytes, needed_bytes)?;
         let copy = staged.file().try_clone().map_err(StorageError::io("opening", name))?;
         let copy = DiskCopy::of(disk, Some(copy), data_bytes).within(room);

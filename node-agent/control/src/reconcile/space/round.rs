@@ -36,10 +36,17 @@ impl Round {
     pub(super) async fn shortage(&self, image: &str) -> Result<Option<String>, JoinError> {
         let Ok((pool, volume)) = parse_image(image) else { return Ok(None) };
         let Some(measured) = self.measured.get(&pool) else { return Ok(None) };
-        let replicated = self.pools.block(&pool).filter(|it| it.spec.kind == PoolKind::Replicated);
-        let Some(context) = replicated else {
+        let block = self.pools.block(&pool);
+        // ZFS has a cache of its own, which answers the others while one caller waits for `zfs`.
+        let is_cached = block.as_ref().is_some_and(|it| it.spec.kind == PoolKind::Zfs);
+        let Some(context) = block.filter(|it| it.spec.kind == PoolKind::Replicated) else {
             let (pools, image) = (Arc::clone(&self.pools), image.to_owned());
-            return measured.shortage_by(move || pools.shortage(&image)).await;
+            let measure = move || pools.shortage(&image);
+            return if is_cached {
+                spawn_blocking(measure).await
+            } else {
+                measured.shortage_by(measure).await
+            };
         };
         let (volume, lacks) = (volume.to_owned(), Arc::clone(&measured.lacks));
         let check = move || {
