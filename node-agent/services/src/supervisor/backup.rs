@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use proto::Name;
@@ -31,18 +31,24 @@ pub struct BackupReader {
     turn: AtomicUsize,
     /// False for a process of release 0.2.0, which can only read.
     tracks_segments: bool,
+    /// A socket gives the reason for its end only once.
+    first_failure: OnceLock<String>,
 }
 
 impl BackupReader {
+    fn new(sockets: Vec<Mutex<UnixStream>>, tracks_segments: bool) -> Self {
+        Self { sockets, turn: AtomicUsize::new(0), tracks_segments, first_failure: OnceLock::new() }
+    }
+
     /// Blocks.
     pub fn read_at(&self, disk: usize, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        read_backup(&self.socket(), disk, offset, buffer)
+        self.ask(|socket| read_backup(socket, disk, offset, buffer))
     }
 
     /// See [`map_backup`]. Blocks.
     pub fn map(&self, disk: usize, data: &mut [bool]) -> io::Result<()> {
         if self.tracks_segments {
-            return map_backup(&self.socket(), disk, data);
+            return self.ask(|socket| map_backup(socket, disk, data));
         }
         data.fill(true);
         Ok(())
@@ -51,8 +57,16 @@ impl BackupReader {
     /// Blocks. A failure ends the instant, which [`BackupEnd`] reports.
     pub fn release(&self, disk: usize, segments: Range<u64>) {
         if self.tracks_segments {
-            let _ = release_backup(&self.socket(), disk, segments);
+            let _ = self.ask(|socket| release_backup(socket, disk, segments));
         }
+    }
+
+    fn ask(&self, request: impl FnOnce(&UnixStream) -> io::Result<()>) -> io::Result<()> {
+        let socket = self.socket();
+        request(&socket).map_err(|error| {
+            let reason = self.first_failure.get_or_init(|| error.to_string());
+            io::Error::new(error.kind(), reason.as_str())
+        })
     }
 
     fn socket(&self) -> MutexGuard<'_, UnixStream> {
@@ -120,8 +134,8 @@ impl Supervisor {
         let mut client = live.own_client().max_decoding_message_size(ANSWER_MAX_BYTES);
         let begun = client.begin_backup(request);
         let response = live.answer("beginning its backup", BEGIN_LIMIT, begun).await?;
-        let tracks_segments = response.tracks_segments;
-        Ok((response, BackupReader { sockets, turn: AtomicUsize::new(0), tracks_segments }, end))
+        let reader = BackupReader::new(sockets, response.tracks_segments);
+        Ok((response, reader, end))
     }
 
     /// The versions that the VM's last process left at a clean stop, and its launch. They are given out only once.
@@ -139,5 +153,23 @@ impl Supervisor {
     /// Leaves versions for the process that is started next.
     pub fn give_versions(&self, vm: &Name, saved: &SavedVersions) -> Result<(), VmError> {
         self.files(vm).write_versions(saved)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn every_request_after_the_end_gives_its_reason() {
+        let (ours, mut theirs) = socket_pair().unwrap();
+        theirs.write_all(b"\x01the lease expired").unwrap();
+        drop(theirs);
+        let reader = BackupReader::new(vec![Mutex::new(ours)], true);
+        reader.release(0, 0..1);
+        let error = reader.read_at(0, 0, &mut [0; 512]).unwrap_err();
+        assert_eq!(error.to_string(), "the lease expired");
     }
 }
