@@ -242,9 +242,13 @@ class MonthLab(Lab):
         self.call("PATCH", "/documents/vms%2Frestored.toml", json={"snapshots": None})
 
     def thin_device(self, node, image):
-        """A node's copy of a replicated disk, below DRBD. An earlier copy may take a while to go."""
+        """A node's copy of a replicated disk, below DRBD. An earlier copy may take a while to go.
+
+        An interrupted creation leaves a staged copy for ten minutes.
+        """
         labels = f"grep -lF '\"{image.partition('/')[2]}\"' /var/lib/holdfast/pools/data/.copies/*/copy.json"
-        find = (f"for label in $({labels}); do copy=${{label%/*}}; for dm in /sys/block/dm-*; do "
+        find = (f"for label in $({labels}); do grep -q '\"staged\": *false' $label || continue; "
+                "copy=${label%/*}; for dm in /sys/block/dm-*; do "
                 'read -r name <$dm/dm/name; '
                 '[ "$name" != "holdfast-${copy##*/}-thin" ] || echo /dev/${dm##*/}; done; done')
         return wait(f"{node} has one copy of {image}",
