@@ -7,6 +7,7 @@
 //!
 //! Invariant: a gate that was closed stays closed; no renewal opens it again.
 
+mod changes;
 mod hold;
 mod vcpus;
 
@@ -47,6 +48,7 @@ pub struct WriteGate {
     deadline_ns: Arc<AtomicU64>,
     hold: Arc<hold::Hold>,
     vcpu_holds: Arc<AtomicUsize>,
+    changes: Arc<changes::Changes>,
 }
 
 impl Default for WriteGate {
@@ -60,7 +62,16 @@ impl WriteGate {
     #[must_use]
     pub fn new(deadline_ns: u64) -> Self {
         let deadline_ns = Arc::new(AtomicU64::new(deadline_ns));
-        Self { deadline_ns, hold: Arc::default(), vcpu_holds: Arc::default() }
+        Self {
+            deadline_ns,
+            hold: Arc::default(),
+            vcpu_holds: Arc::default(),
+            changes: Arc::default(),
+        }
+    }
+
+    pub(crate) fn changes(&self) -> &changes::Changes {
+        &self.changes
     }
 
     /// Asks whether a write may be submitted now.
@@ -92,6 +103,7 @@ impl WriteGate {
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, |current| {
                 (current != CLOSED).then_some(deadline_ns)
             })
+            .inspect(|_| self.changes.notify())
             .is_ok()
     }
 
@@ -114,6 +126,7 @@ impl WriteGate {
     /// Refuses every write from now on; cannot be undone.
     pub fn close(&self) {
         self.deadline_ns.store(CLOSED, Ordering::Release);
+        self.changes.notify();
     }
 
     /// The deadline in nanoseconds of `CLOCK_BOOTTIME`; `None` when there is none or it is closed.

@@ -566,8 +566,10 @@ impl Control {
 
     /// Ends the process. The first reason counts; later callers wait for the end.
     pub(super) fn end(&self, record: &ExitRecord) -> ! {
+        // Before the gate closes, which the machine reports as a passed deadline.
+        let is_later = self.ending.swap(true, Ordering::SeqCst);
         self.gate.close();
-        if self.ending.swap(true, Ordering::SeqCst) {
+        if is_later {
             loop {
                 std::thread::park();
             }

@@ -29,6 +29,7 @@ impl WriteGate {
     /// Keeps the gate shut whatever its deadline becomes.
     pub fn isolate(&self) {
         self.hold.is_isolated.store(true, Ordering::SeqCst);
+        self.changes.notify();
     }
 
     /// Opens an isolated gate until `deadline_ns`. A closed gate stays closed.

@@ -13,9 +13,10 @@ use super::WriteGate;
 pub struct VcpuHold(Arc<AtomicUsize>);
 
 impl WriteGate {
-    /// A vCPU that calls this does not enter the guest again. The others leave it within about 50 ms.
+    /// A vCPU that calls this does not enter the guest again. The others are kicked out of it.
     pub fn hold_vcpus(&self) -> VcpuHold {
         self.vcpu_holds.fetch_add(1, Ordering::AcqRel);
+        self.changes.notify();
         VcpuHold(Arc::clone(&self.vcpu_holds))
     }
 

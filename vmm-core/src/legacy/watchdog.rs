@@ -51,6 +51,10 @@ impl Watchdog {
         self.left_ms = u64::from(count) * u64::try_from(UNIT.as_millis()).unwrap_or(u64::MAX);
     }
 
+    pub(crate) fn runs(&self) -> bool {
+        self.runs
+    }
+
     /// The vCPUs ran for so long. True: nobody has petted it in time; it stands still then.
     pub fn pass(&mut self, time: Duration) -> bool {
         if !self.runs {

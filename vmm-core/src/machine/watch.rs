@@ -3,27 +3,32 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::{MachineEvent, ResetCause};
-use crate::gate::WriteGate;
+use crate::gate::{WriteGate, boottime_ns};
 use crate::legacy::Notify;
 use crate::legacy::watchdog::Watchdog;
 use crate::pci::PciRoot;
 use crate::threads::{self, Kind};
 use crate::vcpu::VcpuControl;
 
-/// How often the gate is looked at: bounds how long a vCPU computes on after the deadline. Its disk
-/// writes are refused from the deadline on.
+/// Between two checks while the watchdog runs or the gate stops the vCPUs. It also bounds how long a vCPU computes
+/// after the deadline. Its disk writes are refused from the deadline on.
 const PERIOD: Duration = Duration::from_millis(50);
+/// Otherwise. A watchdog begins to count at most this long after the guest has started it.
+///
+/// The wait omits a suspend of the host. That takes the vCPUs out of the guest, so they check the gate themselves.
+const IDLE_PERIOD: Duration = Duration::from_secs(1);
 /// This thread did not run for longer: nor did the guest, most likely, and it is not held against it.
 const LOOKED_AWAY: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(super) struct DeadlineWatch {
-    stopped: Arc<(Mutex<bool>, Condvar)>,
+    gate: WriteGate,
+    stopped: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -36,22 +41,31 @@ impl DeadlineWatch {
         watchdog: Arc<Mutex<Watchdog>>,
         bus: PciRoot,
     ) -> io::Result<Self> {
-        let stopped = Arc::new((Mutex::new(false), Condvar::new()));
-        let flag = Arc::clone(&stopped);
+        let stopped = Arc::new(AtomicBool::new(false));
+        let (flag, own_gate) = (Arc::clone(&stopped), gate.clone());
+        let mut seen = gate.changes().count();
         let thread = threads::spawn(Kind::Helper, "deadline", move || {
             let mut looked = Instant::now();
             let mut disks = Vec::new();
-            while !wait(&flag) {
+            let mut watchdog_runs = false;
+            loop {
+                gate.changes().wait(seen, pause(&gate, watchdog_runs));
+                seen = gate.changes().count();
+                if flag.load(Ordering::SeqCst) {
+                    return;
+                }
                 let since = looked.elapsed().min(LOOKED_AWAY);
                 looked = Instant::now();
                 // A guest that waits for the host's storage may be unable to pet its watchdog.
                 disks = bus.disk_health().unwrap_or(disks);
                 let refused = gate.check().err();
-                let counts = control.is_running()
+                let counts = watchdog_runs
+                    && control.is_running()
                     && refused.is_none()
                     && !disks.iter().any(|disk| disk.is_stalled());
                 let mut watchdog = watchdog.lock().unwrap_or_else(PoisonError::into_inner);
                 let expired = counts && watchdog.pass(control.ran(since));
+                watchdog_runs = watchdog.runs();
                 drop(watchdog);
                 if expired {
                     notify(MachineEvent::Reset(ResetCause::Watchdog));
@@ -70,21 +84,51 @@ impl DeadlineWatch {
                 }
             }
         })?;
-        Ok(Self { stopped, thread: Some(thread) })
+        Ok(Self { gate: own_gate, stopped, thread: Some(thread) })
     }
 
     pub(super) fn stop(&mut self) {
-        *self.stopped.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        self.stopped.1.notify_all();
+        self.stopped.store(true, Ordering::SeqCst);
+        self.gate.changes().notify();
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
     }
 }
 
-/// Waits one period; true if it shall end.
-fn wait(stopped: &(Mutex<bool>, Condvar)) -> bool {
-    let guard = stopped.0.lock().unwrap_or_else(PoisonError::into_inner);
-    let waited = stopped.1.wait_timeout_while(guard, PERIOD, |stopped| !*stopped);
-    *waited.unwrap_or_else(PoisonError::into_inner).0
+/// How long the thread may sleep unless the gate changes.
+fn pause(gate: &WriteGate, watchdog_runs: bool) -> Duration {
+    let is_busy = watchdog_runs || gate.holds_vcpus();
+    let longest = if is_busy { PERIOD } else { IDLE_PERIOD };
+    let left_ns = gate.deadline_ns().map(|at| at.saturating_sub(boottime_ns()));
+    match gate.check() {
+        Ok(()) => left_ns.map_or(longest, Duration::from_nanos).min(longest),
+        Err(_) => PERIOD,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gate::NO_DEADLINE;
+
+    #[test]
+    fn the_thread_sleeps_long_only_while_nothing_is_due() {
+        for deadline_ns in [NO_DEADLINE, NO_DEADLINE - 1] {
+            let gate = WriteGate::new(deadline_ns);
+            assert_eq!((pause(&gate, false), pause(&gate, true)), (IDLE_PERIOD, PERIOD));
+            let hold = gate.hold_vcpus();
+            assert_eq!(pause(&gate, false), PERIOD);
+            drop(hold);
+            gate.isolate();
+            assert_eq!(pause(&gate, false), PERIOD);
+        }
+    }
+
+    #[test]
+    fn the_thread_wakes_at_the_deadline_and_does_not_spin_after_it() {
+        let soon = WriteGate::new(boottime_ns() + 300_000_000);
+        assert!(pause(&soon, false) <= Duration::from_millis(300));
+        assert_eq!(pause(&WriteGate::new(1), false), PERIOD);
+    }
 }

@@ -297,6 +297,24 @@ fn the_deadline_stops_the_guest_for_good() {
 }
 
 #[test]
+fn a_watchdog_that_is_not_petted_asks_for_a_reset_after_its_countdown() {
+    let Some(kvm) = kvm() else { return };
+    let image = image(|a| {
+        // A countdown of 2 s, and then the start.
+        for (port, value) in [(0x624, 20), (0x620, 1)] {
+            a.mov(dx, port)?;
+            a.mov(eax, value)?;
+            a.out(dx, eax)?;
+        }
+        a.hlt()
+    });
+    let began = std::time::Instant::now();
+    let guest = Flat::started(&kvm, &image);
+    assert_eq!(guest.event(), MachineEvent::Reset(ResetCause::Watchdog));
+    assert!(began.elapsed() >= Duration::from_secs(2));
+}
+
+#[test]
 fn reset_begins_anew() {
     let Some(kvm) = kvm() else { return };
     let image = image(|a| {
