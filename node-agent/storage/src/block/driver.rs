@@ -90,6 +90,9 @@ pub trait BlockDriver: Debug + Send + Sync {
 
     fn usage(&self) -> Result<PoolUsage>;
 
+    /// Waits until [`Self::usage`] includes the writes that are durable now.
+    fn await_usage(&self) {}
+
     /// All volumes by name, without snapshots and staged volumes.
     fn volumes(&self) -> Result<Vec<Volume>>;
 

@@ -96,6 +96,8 @@ struct LastCheck {
     at: Option<Instant>,
     /// What is left of the room that it found.
     spare_bytes: u64,
+    /// Writes were counted since. Those of another program are not.
+    is_counting: bool,
 }
 
 impl Room {
@@ -120,6 +122,7 @@ impl Room {
     pub(crate) fn count(&self, bytes: u64) -> bool {
         let mut last = self.last();
         last.spare_bytes = last.spare_bytes.saturating_sub(bytes);
+        last.is_counting = true;
         last.spare_bytes == 0
     }
 
@@ -134,12 +137,32 @@ impl Room {
         }
         // Data takes space only when it leaves the page cache.
         volume.sync_data()?;
-        let spare_bytes = self.pool.spare_bytes(&self.name, 0).map_err(io::Error::other)?;
+        let spare_bytes = self.measure(&last).map_err(io::Error::other)?;
         if context.spec.is_thin() {
             let ahead = AHEAD_BYTES.min(spare_bytes).min(self.capacity_bytes);
             ThinPool::of(context).make_room(ahead).map_err(io::Error::other)?;
         }
-        *last = LastCheck { at: Some(Instant::now()), spare_bytes };
+        *last = LastCheck { at: Some(Instant::now()), spare_bytes, is_counting: false };
         Ok(())
+    }
+
+    fn measure(&self, last: &LastCheck) -> Result<u64> {
+        if last.spare_bytes == 0 {
+            if last.at.is_some() {
+                self.pool.driver.await_usage();
+            }
+            return self.pool.spare_bytes(&self.name, 0);
+        }
+        match self.pool.spare_bytes(&self.name, 0) {
+            // Ceph's figure may lack the writes that were counted since.
+            Ok(bytes) if self.pool.context.spec.kind == PoolKind::Rbd => {
+                Ok(bytes.min(last.spare_bytes))
+            }
+            // One slow `lvs` must not discard a long copy.
+            Err(error) if last.is_counting && error.reason() != Reason::StorageFull => {
+                Ok(last.spare_bytes)
+            }
+            measured => measured,
+        }
     }
 }

@@ -89,6 +89,44 @@ async fn a_clone_ends_when_others_fill_its_pool() {
     .await;
 }
 
+/// Copies slowly, so that the pool is measured after each MiB. Returns the bytes copied and the failure's reason.
+fn copy_until_it_fails(copy: &DiskCopy, after_write: impl Fn()) -> (u64, Reason) {
+    let mut done = 0;
+    let all = copy.copy_all(&mut |bytes| {
+        done += bytes;
+        after_write();
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        Ok(())
+    });
+    (done, all.unwrap_err().downcast::<StorageError>().unwrap().reason())
+}
+
+#[tokio::test]
+async fn a_clone_stops_at_the_watermark_although_ceph_reports_its_writes_late() {
+    with_site("rbd", SnapshotMode::Native, |site| {
+        sparse_source(site);
+        let copy = begin(site, "dir/a", "b").unwrap();
+        leave(site, 2 << 20);
+        let driver = Arc::clone(&site.driver);
+        let report = move || *driver.free_bytes.lock().unwrap() = KEPT;
+        *site.driver.hook.lock().unwrap() = Some(Hook("await_usage", Box::new(report)));
+        assert_eq!(copy_until_it_fails(&copy, || ()), (2 << 20, Reason::StorageFull));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_clone_uses_the_known_room_while_its_pool_cannot_be_measured() {
+    with_site("lvm-thin", SnapshotMode::Native, |site| {
+        sparse_source(site);
+        let copy = begin(site, "dir/a", "b").unwrap();
+        leave(site, 2 << 20);
+        let ended = copy_until_it_fails(&copy, || *site.driver.failing.lock().unwrap() = "usage");
+        assert_eq!(ended, (2 << 20, Reason::FailedPrecondition));
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn an_imported_disk_stays_a_file_while_its_data_does_not_fit() {
     with_site("lvm-thin", SnapshotMode::Native, |site| {

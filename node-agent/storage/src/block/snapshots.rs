@@ -44,7 +44,7 @@ impl BlockPool {
         // A disk without holes may be preallocated, and its zeros are not copied.
         let likely_bytes = needed_bytes.filter(|bytes| *bytes < disk.size_bytes);
         let room = self.room_for_copy(name, disk.size_bytes, likely_bytes)?;
-        let staged = self.stage(name, disk.size_bytes, needed_bytes)?;
+        let staged = self.stage(name, disk.size_bytes, likely_bytes)?;
         let copy = staged.file().try_clone().map_err(StorageError::io("opening", name))?;
         let copy = DiskCopy::of(disk, Some(copy), data_bytes).within(room);
         Ok(copy.then(Box::new(NewVolume(Some(staged)))))

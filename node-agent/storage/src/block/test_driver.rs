@@ -21,12 +21,12 @@ pub(super) struct FileDriver {
     pub(super) ranges: Mutex<Option<Vec<Range<u64>>>>,
     /// Of a capacity of 1 GiB.
     pub(super) free_bytes: Mutex<u64>,
-    /// The operation that fails: `activate`, `attach` or `commit`.
+    /// The operation that fails: `activate`, `attach`, `commit` or `usage`.
     pub(super) failing: Arc<Mutex<&'static str>>,
     pub(super) hook: Mutex<Option<Hook>>,
 }
 
-/// Runs once, when the operation `stage` or `attach` has succeeded.
+/// Runs once, when the operation `stage`, `attach` or `await_usage` has succeeded.
 pub(super) struct Hook(pub(super) &'static str, pub(super) Box<dyn FnOnce() + Send>);
 
 impl std::fmt::Debug for Hook {
@@ -115,7 +115,12 @@ impl BlockDriver for FileDriver {
     }
 
     fn usage(&self) -> Result<PoolUsage> {
+        check(&self.failing, "usage")?;
         Ok(PoolUsage { capacity_bytes: 1 << 30, free_bytes: *self.free_bytes.lock().unwrap() })
+    }
+
+    fn await_usage(&self) {
+        self.run_hook("await_usage");
     }
 
     fn volumes(&self) -> Result<Vec<Volume>> {

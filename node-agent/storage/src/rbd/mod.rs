@@ -175,6 +175,10 @@ impl BlockDriver for Rbd {
         space::usage(&self.context)
     }
 
+    fn await_usage(&self) {
+        space::catch_up(&self.context);
+    }
+
     fn volumes(&self) -> Result<Vec<Volume>> {
         let client = self.client()?;
         let pool = client::ceph_pool(&self.context);

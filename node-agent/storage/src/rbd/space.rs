@@ -16,6 +16,8 @@ use crate::{PoolUsage, StorageError};
 const VALID_FOR: Duration = Duration::from_secs(20);
 /// After this time, a caller gets the previous answer if there is one.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// Ceph's figures trail the writes: the OSDs report to the manager periodically, and the manager to the monitors.
+const REPORTING_DELAY: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 struct Answer {
@@ -69,6 +71,12 @@ pub(super) fn usage(context: &Context) -> Result<PoolUsage> {
     let space = answer(&all, context).map(|answer| answer.space.clone());
     let space = space.unwrap_or_else(|| Err("`ceph df` has not answered yet".to_owned()));
     space.map_err(|reason| context.unavailable(reason))
+}
+
+/// Replaces the kept answer with one that includes the writes so far.
+pub(super) fn catch_up(context: &Context) {
+    std::thread::sleep(REPORTING_DELAY);
+    refresh(context);
 }
 
 fn refresh(context: &Context) {
