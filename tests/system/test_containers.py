@@ -84,7 +84,7 @@ def test_an_oci_image_runs_as_a_container(machines, registry, console, tmp_path)
     script = "cat seed -; grep -c ' /data ext4 ' /proc/mounts; echo $PLACE >&2; touch ready; exit 3"
     ran = container("exec", "app", "-i", "--", "sh", "-c", script, stdin="input\n", check=False)
     # Under load, an init that is slow to answer looks like one that boots.
-    stderr = ran.stderr.removeprefix("waiting for app to boot\n")
+    stderr = ran.stderr.removeprefix("waiting for app to answer\n")
     assert (ran.returncode, ran.stdout, stderr) == (3, "seed\ninput\n1\n", "cluster\n")
     refused(2, "leave out -t", "exec", "app", "-it", "sh")
     assert "error" in json.loads(refused(3, "cannot run absent", "exec", "app", "-o", "json", "--", "absent").stdout)

@@ -21,7 +21,7 @@ pub(super) async fn with_notice<T>(
         let mut client = ContainersClient::new(session.channel.clone());
         let shown = client.show(v1::VmRequest { vm: name.to_owned() }).await;
         if shown.is_ok_and(|shown| is_booting(shown.get_ref())) {
-            let line = format!("waiting for {name} to boot\n");
+            let line = format!("waiting for {name} to answer\n");
             // A failure to write there could not be reported.
             let _ = std::io::stderr().write_all(line.as_bytes());
         }
@@ -33,7 +33,7 @@ pub(super) async fn with_notice<T>(
     }
 }
 
-/// The state is empty until the container's init answers.
+/// The state is empty until the container's init answers, and also while it is too busy to.
 fn is_booting(container: &v1::Container) -> bool {
     let is_up = |vm: &v1::Vm| !vm.paused && matches!(vm.phase.as_str(), "starting" | "started");
     container.vm.as_ref().is_some_and(is_up) && matches!(container.state.as_str(), "" | "starting")
