@@ -122,8 +122,8 @@ impl BlockPool {
         let staged = self.stage(name, capacity_bytes, data_bytes)?;
         let image = self.context.reference(name);
         tracing::info!(%image, "copying the imported file to a volume");
-        let copied = copy_in_use(&file, staged.file(), size_bytes, true, &mut |bytes| {
-            room.count(bytes);
+        let copied = copy_in_use(&file, staged.file(), size_bytes, true, &mut |piece| {
+            room.count_data(piece);
             room.check(staged.file())
         });
         // The commit syncs too, but a long sync must not come between the check and the commit.

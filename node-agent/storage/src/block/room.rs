@@ -11,6 +11,7 @@ use proto_types::Name;
 use proto_types::record::PoolKind;
 
 use super::{BlockPool, activation};
+use crate::directory::sparse;
 use crate::thin::ThinPool;
 use crate::{StorageError, space};
 
@@ -18,6 +19,8 @@ type Result<T> = std::result::Result<T, StorageError>;
 
 /// A thin pool grows this far ahead of the writes.
 const AHEAD_BYTES: u64 = 256 << 20;
+/// Failed measurements in a row that a copy survives: one slow `lvs` must not discard hours of work.
+const FAILURES_MAX: u32 = 3;
 
 impl BlockPool {
     /// What can be written before the pool's guests are paused. Fails unless that exceeds `needed_bytes`.
@@ -98,6 +101,19 @@ struct LastCheck {
     spare_bytes: u64,
     /// Writes were counted since. Those of another program are not.
     is_counting: bool,
+    /// Consecutive measurements that failed.
+    failures: u32,
+}
+
+impl LastCheck {
+    fn is_used_up(&self) -> bool {
+        self.at.is_some() && self.spare_bytes == 0
+    }
+
+    fn tolerates(&self, error: &StorageError) -> bool {
+        let has_room = self.is_counting && self.spare_bytes > 0;
+        has_room && self.failures < FAILURES_MAX && error.reason() != Reason::StorageFull
+    }
 }
 
 impl Room {
@@ -126,8 +142,23 @@ impl Room {
         last.spare_bytes == 0
     }
 
+    /// Counts a piece of a copy into a blank volume, which skips zeros.
+    pub(crate) fn count_data(&self, piece: &[u8]) {
+        self.count(if sparse::is_zero(piece) { 0 } else { piece.len() as u64 });
+    }
+
     /// Fails once the pool has only its guests' space left. Cheap enough to call after each write.
     pub(crate) fn check(&self, volume: &File) -> io::Result<()> {
+        let is_used_up = self.last().is_used_up();
+        if is_used_up {
+            volume.sync_data()?;
+            self.pool.driver.await_usage();
+        }
+        self.check_without_waiting(volume)
+    }
+
+    /// For the few writes of a paused guest's last round. Ceph's figure may lack the latest writes.
+    pub(crate) fn check_without_waiting(&self, volume: &File) -> io::Result<()> {
         let (mut last, context) = (self.last(), &self.pool.context);
         // The other drivers start a program to measure their space.
         let pause_ms = if context.spec.kind == PoolKind::Replicated { 100 } else { 1000 };
@@ -137,32 +168,36 @@ impl Room {
         }
         // Data takes space only when it leaves the page cache.
         volume.sync_data()?;
-        let spare_bytes = self.measure(&last).map_err(io::Error::other)?;
+        let (spare_bytes, failures) = match self.measure(&last) {
+            Ok(bytes) => (bytes, 0),
+            Err(error) if last.tolerates(&error) => {
+                tracing::warn!(pool = %context.name, "cannot measure the free space: {error}");
+                (last.spare_bytes, last.failures + 1)
+            }
+            Err(error) => return Err(io::Error::other(error)),
+        };
         if context.spec.is_thin() {
             let ahead = AHEAD_BYTES.min(spare_bytes).min(self.capacity_bytes);
             ThinPool::of(context).make_room(ahead).map_err(io::Error::other)?;
         }
-        *last = LastCheck { at: Some(Instant::now()), spare_bytes, is_counting: false };
+        *last = LastCheck { at: Some(Instant::now()), spare_bytes, is_counting: false, failures };
         Ok(())
     }
 
     fn measure(&self, last: &LastCheck) -> Result<u64> {
-        if last.spare_bytes == 0 {
-            if last.at.is_some() {
-                self.pool.driver.await_usage();
-            }
-            return self.pool.spare_bytes(&self.name, 0);
+        let (context, bytes) = (&self.pool.context, self.pool.spare_bytes(&self.name, 0)?);
+        if context.spec.kind != PoolKind::Rbd || last.at.is_none() {
+            return Ok(bytes);
         }
-        match self.pool.spare_bytes(&self.name, 0) {
-            // Ceph's figure may lack the writes that were counted since.
-            Ok(bytes) if self.pool.context.spec.kind == PoolKind::Rbd => {
-                Ok(bytes.min(last.spare_bytes))
+        match (last.spare_bytes, bytes) {
+            (0, u64::MAX) => {
+                let reason = "the copy has used the known free space, and `ceph df` reports none: \
+                              check Ceph's manager and try again";
+                Err(context.unavailable(reason))
             }
-            // One slow `lvs` must not discard a long copy.
-            Err(error) if last.is_counting && error.reason() != Reason::StorageFull => {
-                Ok(last.spare_bytes)
-            }
-            measured => measured,
+            (0, _) => Ok(bytes),
+            // Ceph's figure may lack the writes that were counted.
+            (left, _) => Ok(bytes.min(left)),
         }
     }
 }

@@ -60,6 +60,8 @@ async fn the_zeros_of_a_preallocated_disk_need_no_room() {
         let path = site.pools.create_disk("dir/a", DATA as u64).unwrap();
         File::options().write(true).open(path).unwrap().write_all_at(&vec![0; DATA], 0).unwrap();
         leave(site, 2 << 20);
+        *site.driver.hook.lock().unwrap() =
+            Some(Hook("await_usage", Box::new(|| panic!("zeros were counted"))));
         let copy = begin(site, "dir/a", "b").unwrap();
         copy.copy_all(&mut |_| Ok(())).unwrap();
         copy.commit().unwrap();
@@ -117,14 +119,18 @@ async fn a_clone_stops_at_the_watermark_although_ceph_reports_its_writes_late() 
 
 #[tokio::test]
 async fn a_clone_uses_the_known_room_while_its_pool_cannot_be_measured() {
-    with_site("lvm-thin", SnapshotMode::Native, |site| {
-        sparse_source(site);
-        let copy = begin(site, "dir/a", "b").unwrap();
-        leave(site, 2 << 20);
-        let ended = copy_until_it_fails(&copy, || *site.driver.failing.lock().unwrap() = "usage");
-        assert_eq!(ended, (2 << 20, Reason::FailedPrecondition));
-    })
-    .await;
+    for kind in ["lvm-thin", "rbd"] {
+        with_site(kind, SnapshotMode::Native, |site| {
+            sparse_source(site);
+            let copy = begin(site, "dir/a", "b").unwrap();
+            leave(site, 2 << 20);
+            let ended =
+                copy_until_it_fails(&copy, || *site.driver.failing.lock().unwrap() = "usage");
+            assert_eq!(ended.0, 2 << 20);
+            assert_ne!(ended.1, Reason::StorageFull);
+        })
+        .await;
+    }
 }
 
 #[tokio::test]

@@ -289,9 +289,13 @@ fn overwrite(
     if let Some(ranges) = allocated {
         // Zeroing the rest too could allocate all of a thin volume.
         ranges.iter().try_for_each(|range| clear(&target.file, range.start, range.end))?;
-        copy_in_use(&copy.file, &target.file, copy.size_bytes, true, copied)?;
+        copy_in_use(&copy.file, &target.file, copy.size_bytes, true, &mut |piece| {
+            copied(piece.len() as u64)
+        })?;
     } else {
-        copy_in_use(&copy.file, &target.file, copy.size_bytes, false, copied)?;
+        copy_in_use(&copy.file, &target.file, copy.size_bytes, false, &mut |piece| {
+            copied(piece.len() as u64)
+        })?;
         clear(&target.file, copy.size_bytes, target.size_bytes)?;
     }
     target.file.sync_all()

@@ -34,6 +34,8 @@ nix::ioctl_write_int!(
 
 /// Told how many bytes were copied; an error ends the copying.
 pub type Copied<'a> = &'a mut dyn FnMut(u64) -> io::Result<()>;
+/// As [`Copied`], with the data itself.
+type CopiedPiece<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
 /// A disk and its copy, which is a snapshot's once it is complete. Dropped before, it leaves nothing behind.
 #[derive(Debug)]
@@ -201,7 +203,11 @@ impl Restore for FileRestore {
         let restored = self.disk.set_len(self.size_bytes).and_then(|()| {
             match share(&self.copy, &self.disk)? {
                 true => copied(self.size_bytes),
-                false => copy_in_use(&self.copy, &self.disk, self.size_bytes, false, copied),
+                false => {
+                    copy_in_use(&self.copy, &self.disk, self.size_bytes, false, &mut |piece| {
+                        copied(piece.len() as u64)
+                    })
+                }
             }
         });
         restored
@@ -257,17 +263,19 @@ impl DiskCopy {
     /// Where it would fill the pool, which others write to as well; the system's, and `copied`'s.
     pub fn copy_all(&self, copied: Copied<'_>) -> io::Result<()> {
         let Some(copy) = &self.copy else { return Ok(()) };
-        let Some(room) = &self.room else { return self.fill(copy, copied) };
-        self.fill(copy, &mut |bytes| {
-            room.count(bytes);
+        let Some(room) = &self.room else {
+            return self.fill(copy, &mut |piece| copied(piece.len() as u64));
+        };
+        self.fill(copy, &mut |piece| {
+            room.count_data(piece);
             room.check(copy)?;
-            copied(bytes)
+            copied(piece.len() as u64)
         })?;
         // The checks for the next disk must see all of this one.
         copy.sync_data()
     }
 
-    fn fill(&self, copy: &File, copied: Copied<'_>) -> io::Result<()> {
+    fn fill(&self, copy: &File, copied: CopiedPiece<'_>) -> io::Result<()> {
         let disk = &self.disk.file;
         // A new volume has its `room` instead.
         let free = if self.becomes.is_none() { u64::MAX } else { free_bytes(copy)? };
@@ -292,9 +300,9 @@ impl DiskCopy {
             return copy_in_use(disk, copy, size, blank, copied);
         }
         // Only reading a device shows how much of it is zeros.
-        copy_in_use(disk, copy, size, blank, &mut |bytes| {
+        copy_in_use(disk, copy, size, blank, &mut |piece| {
             check_room(copy.metadata()?.blocks().saturating_mul(512))?;
-            copied(bytes)
+            copied(piece)
         })
     }
 
@@ -315,12 +323,13 @@ impl DiskCopy {
         let Some(copy) = &self.copy else { return Ok(()) };
         let end = offset.saturating_add(length).min(self.keep_up(copy)?);
         self.blank.store(false, Ordering::Release);
-        copy_range(&self.disk.file, copy, offset, end, false, &mut |bytes| {
+        copy_range(&self.disk.file, copy, offset, end, false, &mut |piece| {
+            let bytes = piece.len() as u64;
             // The guest may be paused for this, so the pool is measured only when it must be.
             if let Some(room) = &self.room
                 && room.count(bytes)
             {
-                room.check(copy)?;
+                room.check_without_waiting(copy)?;
             }
             copied(bytes)
         })
@@ -408,7 +417,7 @@ pub(crate) fn copy_in_use(
     to: &File,
     size: u64,
     blank: bool,
-    copied: Copied<'_>,
+    copied: CopiedPiece<'_>,
 ) -> io::Result<()> {
     if is_device(from)? {
         // A device does not report holes.
@@ -479,7 +488,7 @@ fn copy_range(
     offset: u64,
     end: u64,
     blank: bool,
-    copied: Copied<'_>,
+    copied: CopiedPiece<'_>,
 ) -> io::Result<()> {
     let mut piece = vec![0; usize::try_from(end.saturating_sub(offset).min(PIECE)).unwrap_or(0)];
     let mut at = offset;
@@ -495,7 +504,7 @@ fn copy_range(
             sparse::overwrite(to, piece, at)?;
         }
         at += length as u64;
-        copied(length as u64)?;
+        copied(piece)?;
     }
     Ok(())
 }
