@@ -520,6 +520,9 @@ impl Control {
 
     /// What the guest did by itself.
     pub(super) fn handle_event(&self, event: MachineEvent) {
+        if self.ending.load(Ordering::SeqCst) {
+            return;
+        }
         tracing::info!("the machine stopped: {event}");
         match event {
             MachineEvent::DeadlinePassed => self.end(&ExitRecord::Lease),

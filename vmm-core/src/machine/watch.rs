@@ -20,7 +20,8 @@ use crate::vcpu::VcpuControl;
 const PERIOD: Duration = Duration::from_millis(50);
 /// Otherwise. A watchdog begins to count at most this long after the guest has started it.
 ///
-/// The wait omits a suspend of the host. That takes the vCPUs out of the guest, so they check the gate themselves.
+/// The wait omits a suspend of the host. The vCPUs check the gate when the host resumes, but a deadline just after that
+/// is noticed up to this much late. A VM's process has a thread of its own, which bounds that to 250 ms.
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
 /// This thread did not run for longer: nor did the guest, most likely, and it is not held against it.
 const LOOKED_AWAY: Duration = Duration::from_millis(500);
