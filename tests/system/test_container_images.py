@@ -160,6 +160,10 @@ def test_a_grant_allows_the_catalogue_and_shared_registries(cluster, public):
         cluster.ctl(*settings, "--shared", stdin=PASSWORD)
         assert create(oci=f"{registry.host}/small") == "ok"
         assert create(oci=f"{registry.host}/large") == "quota-exceeded"
+        registry.image("huge", claimed_size=20 << 30, Cmd=["a"])
+        assert create(oci=f"{registry.host}/small", max_bytes=1 << 40) == "ok"
+        assert create(oci=f"{registry.host}/huge", max_bytes=1 << 40) == "invalid-argument"
+        assert planned(cluster, "--oci", f"{registry.host}/huge", "--max-size", "1TiB")["name"] == "app"
         listed = api.get("/api/v1/registries").json()["registries"]
         assert [(entry["host"], entry["user"]) for entry in listed] == [(registry.host, "")]
 

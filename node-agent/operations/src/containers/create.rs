@@ -252,7 +252,12 @@ impl Create {
         begun: Option<oneshot::Sender<CreateVmResponse>>,
     ) -> Result<CreateVmResponse, Failure> {
         let Self { handles, caller, source, mut plan, mut checked, header, .. } = self;
-        let max_bytes = |plan: &Plan| header.max_bytes.unwrap_or(total_bytes(&plan.spec.disks));
+        let max_bytes = |plan: &Plan| {
+            let disk_bytes = total_bytes(&plan.spec.disks);
+            // A quota covers only the disks, so a user with grants may not stage more.
+            let is_allowed = |bytes: &u64| caller.scope().is_none() || *bytes < disk_bytes;
+            header.max_bytes.filter(is_allowed).unwrap_or(disk_bytes)
+        };
         let content = match source {
             Source::File(name, sha256) => Content::File { name, sha256, files },
             Source::Download(source, sha256) => Content::Download { source, sha256 },

@@ -81,7 +81,8 @@ impl Fill {
     fn make(self, unpacker: Unpacker<'_>, operation: &Operation) -> Result<(), Failure> {
         let Self { naming, disks, content, max_bytes, remedy } = self;
         let Unpacker { destination, progress, .. } = unpacker;
-        let (packed, source) = content.fetch(destination, progress, operation)?;
+        let limited = progress.clone().within(max_bytes, remedy);
+        let (packed, source) = content.fetch(destination, &limited, operation)?;
         operation.point("fetched");
         let size_bytes = |disk: &DiskSpec| disk.size.map_or(0, |size| size.0);
         let mut mounts = Vec::new();

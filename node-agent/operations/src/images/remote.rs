@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use proto::Reason;
 use proto::v1::file_piece::Piece;
 use proto::v1::{TransferEvent, TransferProgress};
+use proto::{ByteSize, Reason};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -26,18 +26,25 @@ pub struct Progress {
     /// The step and time of the last report.
     last: Arc<Mutex<(String, Instant)>>,
     cancel: CancellationToken,
+    /// The largest file in bytes, and what to do about a larger one.
+    limit: Option<(u64, &'static str)>,
 }
 
 impl Progress {
     /// For a caller that cannot receive reports.
     pub fn none() -> Self {
         let last = Arc::new(Mutex::new((String::new(), Instant::now())));
-        Self { events: None, last, cancel: CancellationToken::new() }
+        Self { events: None, last, cancel: CancellationToken::new(), limit: None }
     }
 
     /// The same, which also fails once a task is cancelled.
     pub fn until(self, cancel: &CancellationToken) -> Self {
         Self { cancel: cancel.clone(), ..self }
+    }
+
+    /// The same, whose reports also fail for a file that has or announces more than `max_bytes`.
+    pub(crate) fn within(self, max_bytes: u64, remedy: &'static str) -> Self {
+        Self { limit: Some((max_bytes, remedy)), ..self }
     }
 
     /// Never blocks: frequent reports are dropped. Fails as [`Self::check`] does.
@@ -48,7 +55,14 @@ impl Progress {
         done_bytes: u64,
         total_bytes: Option<u64>,
     ) -> Result<(), Failure> {
-        let Some(events) = &self.events else { return Ok(()) };
+        if let Some((max_bytes, remedy)) = self.limit
+            && total_bytes.unwrap_or(0).max(done_bytes) > max_bytes
+        {
+            let cause =
+                format!("`{}` is larger than the limit of {}", shown(file), ByteSize(max_bytes));
+            return Err(Failure::new(Reason::InvalidArgument, cause).with_remedy(remedy));
+        }
+        let Some(events) = &self.events else { return self.check() };
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if last.0 != step || last.1.elapsed() >= REPORT_INTERVAL {
             *last = (step.to_owned(), Instant::now());
@@ -221,5 +235,18 @@ mod tests {
         assert_eq!(progress.check(), Ok(()));
         drop(received);
         assert_eq!(progress.check(), Err(cancelled()));
+    }
+
+    #[test]
+    fn a_report_without_a_client_fails_past_the_limit_and_after_a_cancel() {
+        let cancel = CancellationToken::new();
+        let progress = Progress::none().until(&cancel).within(1024, "raise it");
+        let report =
+            |done, total| progress.report("step", "a", done, total).map_err(|it| it.reason());
+        assert_eq!(report(1024, Some(1024)), Ok(()));
+        assert_eq!(report(0, Some(1025)), Err(Reason::InvalidArgument));
+        assert_eq!(report(1025, None), Err(Reason::InvalidArgument));
+        cancel.cancel();
+        assert_eq!(report(0, None), Err(Reason::Cancelled));
     }
 }

@@ -1,5 +1,5 @@
 //! Makes the disks of a Proxmox container, from its backup, from tar archives or from ext4 images.
-//! Only a helper VM reads the archives. Everything here blocks.
+//! Only a helper VM unpacks the archives. Everything here blocks.
 
 use std::collections::BTreeMap;
 use std::io::Read;
