@@ -28,8 +28,8 @@ const PROCESS: &str = "Process";
 pub(crate) struct Args {
     /// Name of the container
     name: proto::Name,
-    /// System template: a name from `clusterctl container templates`, a URL, or a tar archive (`-`
-    /// for standard input)
+    /// System template: a name from `clusterctl container templates`, a URL, POOL/NAME, or a tar
+    /// archive (`-` for standard input)
     #[arg(long, value_name = "FILE|URL|NAME", value_parser = NonEmptyStringValueParser::new())]
     rootfs: Option<String>,
     /// OCI image, such as nginx:1.27 or registry.example.org/app@sha256:HEX

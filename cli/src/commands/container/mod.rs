@@ -34,7 +34,7 @@ pub(crate) enum Command {
     ///
     /// With --rootfs, the container runs the init of a Proxmox or Incus template. With --oci, it runs
     /// the program of the image, and each of the image's volumes gets its own disk. If the command
-    /// fails, it leaves nothing behind but a cached download.
+    /// fails, it leaves nothing behind.
     #[command(after_help = "Examples:
   clusterctl container create tools --rootfs debian-13 --ssh-key ~/.ssh/id_ed25519.pub --start
   clusterctl container create dns --rootfs template.tar.zst --address 192.0.2.53/24 --gateway 192.0.2.1
