@@ -102,6 +102,8 @@ def test_a_document_follows_the_rules_of_shares(cluster):
     cluster.ctl("vm", "set", "ruled", "--share", "rules:ro")
     stored = cluster.admin.get("/api/v1/documents/vms%2Fruled.toml").json()["value"]
     assert stored["shares"] == [{"mapping": "rules", "readonly": True}]
+    cluster.ctl("vm", "set", "ruled", 'shares=[{ mapping = "rules" }]')
+    refused(cluster, "writable share `rules`", "vm", "set", "ruled", "ha.enabled=true")
 
 
 def test_a_grant_neither_adds_nor_widens_a_share(cluster):
