@@ -22,15 +22,27 @@ use tests::lab::scenario::{CHOICE_VARIABLE, Scenario, play, requested};
 use tests::lab::{LEASE_MS, Options};
 
 /// On two slow cores, emulated nodes stall for longer than the default lease allows, and their
-/// watchdogs reset them.
+/// watchdogs reset them. Three nodes that all set up iSCSI and LVM stall the longest, so two join afterwards.
 #[test]
 fn smoke() -> anyhow::Result<()> {
-    let mut site = Site::boot(Release::oldest_usable(), 3 * LEASE_MS)?;
+    let mut site = Site::boot_one_member(Release::oldest_usable(), 3 * LEASE_MS)?;
     let mut vm = site.start(Pool::Nfs, site::ha("web"), 1)?;
     conformance::smoke::run(&site, &vm)?;
+    // An emulated guest would take CPU time from the new members.
+    site.lab.ctl(1, &["vm", "pause", vm.name()])?;
+    site.join_others()?;
+    site.lab.ctl(1, &["vm", "resume", vm.name()])?;
     operations::migrate(&site, &vm, 2)?;
     let cut = failover::cut_owner(&mut site, &vm)?;
     failover::check_recovery(&site, &mut vm, &cut)?;
+    site.lab.down()
+}
+
+#[test]
+fn block_pools_on_three_nodes() -> anyhow::Result<()> {
+    let mut site = Site::boot(Release::oldest_usable(), 3 * LEASE_MS)?;
+    let vm = site.start(Pool::Nfs, site::ha("web"), 1)?;
+    conformance::smoke::run(&site, &vm)?;
     site.lab.down()
 }
 

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use proto::v1::HaStatus;
+use proto::v1::{CreateTokenResponse, HaStatus};
 use tests::guest::client::Status;
 use tests::guest::extents::{Action, Extents};
 use tests::guest::records::Record;
@@ -113,6 +113,8 @@ pub(crate) struct Site {
     /// The node lease.
     pub(crate) lease: Duration,
     started: Instant,
+    /// The nodes that wait for [`Site::join_others`].
+    outsiders: Vec<u32>,
     /// The pools created so far.
     pools: Vec<Pool>,
     /// The last octet of the newest guest's address.
@@ -153,7 +155,7 @@ impl Site {
         std::fs::copy(image.initrd, lab.shared().join("guest.cpio"))?;
         std::fs::create_dir(lab.shared().join("pool"))?;
         let lease = Duration::from_millis(options.lease_ms);
-        Ok(Self { lab, lease, started, pools: Vec::new(), last_host: 100 })
+        Ok(Self { lab, lease, started, outsiders: Vec::new(), pools: Vec::new(), last_host: 100 })
     }
 
     /// Forms the cluster and creates the guests' network.
@@ -162,6 +164,30 @@ impl Site {
         self.lab.ctl(1, &["network", "create", "lan", "--bridge", "hfbr0"])?;
         self.say("the cluster is ready");
         Ok(())
+    }
+
+    /// As [`Self::boot`], but only node 1 is in the cluster.
+    pub(crate) fn boot_one_member(release: Release, lease_ms: u64) -> anyhow::Result<Self> {
+        let mut site = Self::boot_machines(release, &Options { lease_ms, ..Options::crowded(3) })?;
+        site.outsiders = vec![2, 3];
+        site.lab.wait_agent(1)?;
+        site.ctl(1, "cluster init --name lab")?;
+        site.ctl(1, "network create lan --bridge hfbr0")?;
+        Ok(site)
+    }
+
+    pub(crate) fn join_others(&mut self) -> anyhow::Result<()> {
+        for node in std::mem::take(&mut self.outsiders) {
+            let token: CreateTokenResponse =
+                self.lab.ctl_json(1, &["cluster", "token", "create"])?;
+            self.lab.ctl(node, &["cluster", "join", &token.token, "--timeout", "2m"])?;
+            self.say(&format!("node{node} has joined"));
+        }
+        self.wait_ready()
+    }
+
+    pub(crate) fn members(&self) -> Vec<u32> {
+        self.lab.numbers().into_iter().filter(|node| !self.outsiders.contains(node)).collect()
     }
 
     /// Prints a line with the site's age.
@@ -224,7 +250,7 @@ impl Site {
              && cat $2/vmlinuz $2/guest.cpio >/dev/null",
             pool.export()
         );
-        for node in self.lab.numbers() {
+        for node in self.members() {
             let what = format!("node{node} has mounted pool {} with NFS {version}", pool.name());
             wait_until(LIMIT, &what, || Ok(self.lab.sh(node, &mounted).is_ok()))?;
         }

@@ -8,7 +8,7 @@ use crate::site::{LIMIT, Site};
 
 /// Node 1 must be logged in to an iSCSI target. The cluster's pools end as they began.
 pub(super) fn run(site: &Site) -> anyhow::Result<()> {
-    let nodes = site.lab.numbers();
+    let nodes = site.members();
     for node in &nodes {
         // The serial number follows from the LUN's number, so each node keeps another LUN.
         let line = format!(
@@ -30,7 +30,9 @@ pub(super) fn run(site: &Site) -> anyhow::Result<()> {
     ensure!(is_refused, "the iSCSI LUN is not listed as shared: {disks:#?}");
 
     site.ctl(1, &format!("storage create whole --kind lvm-thin --disk {}", ids.join(",")))?;
-    let thin_pool = site.sh(2, "lvs --noheadings -o segtype,lv_when_full whole/data")?;
-    ensure!(thin_pool.split_whitespace().eq(["thin-pool", "error"]), "LVM shows {thin_pool}");
+    for node in nodes {
+        let thin_pool = site.sh(node, "lvs --noheadings -o segtype,lv_when_full whole/data")?;
+        ensure!(thin_pool.split_whitespace().eq(["thin-pool", "error"]), "LVM shows {thin_pool}");
+    }
     site.ctl(1, "storage delete whole").map(drop)
 }
