@@ -7,10 +7,14 @@ import select
 import subprocess
 import termios
 import time
+from types import SimpleNamespace
 
 import pytest
+from browser import Ui, chromium
+from cluster import PASSWORD
 from container import IMAGES, MIB, SYSTEMD, Container
 from lab import CLUSTERCTL, LONG, SERVER, SERVER_ADDRESS, SHORT, TOP, wait
+from playwright.sync_api import expect
 
 
 @pytest.fixture(scope="module")
@@ -92,6 +96,30 @@ def test_the_shell_is_a_real_terminal(lab, box):
         shell.wait()
         os.close(master)
         os.close(slave)
+
+
+def test_the_web_ui_has_a_shell(lab, box):
+    lab.ctl("user", "create", "typist", "--grant", f"operator:vm={box.name}", "--password-file", "-", stdin=PASSWORD)
+    url = lab.nodes[SERVER]["web"]
+    with chromium() as browser:
+        expect.set_options(timeout=SHORT * 1000)
+        ui = Ui(browser, SimpleNamespace(url=url, nodes=[SimpleNamespace(url=url)]))
+        try:
+            page = ui.log_in("typist", path=f"/vms/{box.name}/shell")
+            screen = page.locator(".xterm-rows")
+            expect(screen).to_contain_text("#")
+            page.locator(".xterm").click()
+            page.keyboard.type("tty; echo $((6 * 7))-$(hostname) | tee /typed\n")
+            expect(screen).to_contain_text(re.compile(rf"/dev/pts/\d+\s*42-{box.name}"))
+            page.keyboard.type("exit\n")
+            expect(page.get_by_role("status").get_by_text("Ended")).to_be_visible()
+            page.get_by_role("button", name="New shell").click()
+            expect(page.get_by_role("status").get_by_text("Connected")).to_be_visible()
+            assert not ui.problems
+        finally:
+            ui.page.screenshot(path=lab.results / "shell.png")
+            lab.ctl("user", "delete", "typist", check=False)
+    assert box.sh("cat /typed") == f"42-{box.name}"
 
 
 def test_freed_memory_returns_to_the_node(lab, box):

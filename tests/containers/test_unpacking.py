@@ -1,6 +1,8 @@
 """What the helper VM makes of good and bad images. No container boots here."""
 
+import gzip
 import hashlib
+import lzma
 import re
 import subprocess
 
@@ -29,6 +31,23 @@ def test_a_template_comes_from_a_url_with_its_checksum(lab, small, create):
     container = create("url", "--rootfs", f"{WEB}/{small.name}", "--sha256", checksum, start=False)
     page = subprocess.check_output(["debugfs", "-R", "cat /www/index.html", container.root_file()], text=True)
     assert page == "small\n"
+
+
+def test_a_catalogue_name_gives_the_newest_build_of_a_mirror(lab, create):
+    mirror, index = lab.directory / "shared/www/mirror", []
+    for build in ("20260102_05:24", "20260101_05:24"):
+        path = f"images/debian/trixie/amd64/default/{build}"
+        (mirror / path).mkdir(parents=True, exist_ok=True)
+        data = lzma.compress(gzip.decompress(small_system(oci.file("build", build))), preset=0)
+        (mirror / path / "rootfs.tar.xz").write_bytes(data)
+        (mirror / path / "SHA256SUMS").write_text(f"{hashlib.sha256(data).hexdigest()}  rootfs.tar.xz\n")
+        index.append(f"debian;trixie;amd64;default;{build};/{path}/\n")
+    (mirror / "meta/1.0").mkdir(parents=True, exist_ok=True)
+    (mirror / "meta/1.0/index-system").write_text("".join(index))
+    lab.ctl("config", "put", "catalogue.toml", "-f", "-",
+            stdin=f'mirrors."https://images.linuxcontainers.org/" = "{WEB}/mirror/"\n')
+    disk = create("named", "--rootfs", "debian-13", start=False).root_file()
+    assert subprocess.check_output(["debugfs", "-R", "cat /build", disk], text=True) == "20260102_05:24"
 
 
 @pytest.fixture
@@ -88,3 +107,8 @@ def test_a_path_that_leaves_the_root_is_refused(refuse, archive):
 def test_an_image_above_the_stated_size_is_refused(refuse, registry):
     registry.push("large:1", [oci.busybox(), [oci.file("zeros", bytes(24 * MIB))]], Cmd=["/bin/true"])
     refuse("limit of 8 ?MiB", "--oci", f"{REGISTRY}/large:1", "--max-size", "8MiB")
+
+
+def test_a_template_above_the_stated_size_is_refused_before_it_is_unpacked(refuse, small):
+    for source in (small, f"{WEB}/{small.name}"):
+        refuse(r"small\.tar\.gz` is larger than the limit of 512KiB", "--rootfs", source, "--max-size", "512KiB")
