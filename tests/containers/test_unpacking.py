@@ -52,12 +52,13 @@ def test_a_catalogue_name_gives_the_newest_build_of_a_mirror(lab, create):
 
 @pytest.fixture
 def refuse(lab, adopt):
-    def refused(words, *flags):
+    def refused(words, *flags, invalid_argument=False):
         container = adopt("refused")
         with lab.leaving_nothing():
             ran = lab.ctl(*Container(lab, "refused", *flags, start=False).arguments, check=False, limit=UNPACK)
-            # 2 is a wrong command line.
-            assert ran.returncode not in (0, 2), f"{container.name}: {ran.stdout}{ran.stderr}"
+            # 2 is a wrong command line, or an argument that the node refuses.
+            is_expected = ran.returncode != 0 and (ran.returncode == 2) == invalid_argument
+            assert is_expected, f"{container.name}: {ran.stdout}{ran.stderr}"
             error = ran.stderr[ran.stderr.index("error:"):]
             assert re.search(words, error, re.I) and "panic" not in error, error
     return refused
@@ -111,4 +112,5 @@ def test_an_image_above_the_stated_size_is_refused(refuse, registry):
 
 def test_a_template_above_the_stated_size_is_refused_before_it_is_unpacked(refuse, small):
     for source in (small, f"{WEB}/{small.name}"):
-        refuse(r"small\.tar\.gz` is larger than the limit of 512KiB", "--rootfs", source, "--max-size", "512KiB")
+        refuse(r"small\.tar\.gz` is larger than the limit of 512KiB", "--rootfs", source, "--max-size", "512KiB",
+               invalid_argument=True)
