@@ -309,6 +309,17 @@ async fn a_new_agent_adopts_what_runs_and_forgets_what_ended() {
     assert_eq!(third.adopt_all().unwrap(), Vec::new());
 }
 
+/// A deadline that leaves time for a start. In an emulated node, the first start takes seconds.
+async fn deadline_after_a_start(node: &mut Node) -> u64 {
+    let (vm, begin) = (name("first"), boottime_ns());
+    node.supervisor.start(launch(node.folder.path(), "first")).await.unwrap();
+    node.printed(&vm, 10).await;
+    let took = boottime_ns() - begin;
+    node.supervisor.stop(&vm, Stop::Kill).await.unwrap();
+    assert_eq!(node.exit().await.reason, ExitReason::Killed);
+    boottime_ns() + took + 3000 * MS
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deadline_that_is_renewed_holds_and_one_that_passes_ends_the_process() {
     if lacks_kvm_or_root() {
@@ -320,9 +331,10 @@ async fn a_deadline_that_is_renewed_holds_and_one_that_passes_ends_the_process()
     (wanted.ha, wanted.spec.ha.enabled) = (true, true);
     let refused = node.supervisor.start(wanted.clone()).await;
     assert!(matches!(refused, Err(StartError::NoLease(_))), "{refused:?}");
-    wanted.deadline_ns = Some(boottime_ns() + 3000 * MS);
+    let first = deadline_after_a_start(&mut node).await;
+    wanted.deadline_ns = Some(first);
     node.supervisor.start(wanted).await.unwrap();
-    let last = boottime_ns() + 5000 * MS;
+    let last = first + 2000 * MS;
     node.supervisor.renew_deadlines(last);
     let exited = node.exit().await;
     assert_eq!((exited.name, exited.reason), (vm, ExitReason::Lease));
@@ -338,7 +350,7 @@ async fn a_process_that_slept_past_its_deadline_does_nothing_more() {
     let vm = name("web");
     let mut wanted = launch(node.folder.path(), "web");
     (wanted.ha, wanted.spec.ha.enabled) = (true, true);
-    let deadline = boottime_ns() + 4000 * MS;
+    let deadline = deadline_after_a_start(&mut node).await;
     wanted.deadline_ns = Some(deadline);
     node.supervisor.start(wanted).await.unwrap();
     node.printed(&vm, 10).await;
