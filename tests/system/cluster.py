@@ -204,6 +204,9 @@ class Cluster:
         if self.serves:
             for node in self.nodes:
                 node.wait_serves()
+        # A node joins as a learner.
+        if len(self.nodes) >= 3:
+            wait("three nodes vote", lambda: self.json("cluster", "status")["failures_tolerated"] >= 1)
 
     def wait_online(self):
         def online():

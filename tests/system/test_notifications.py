@@ -235,7 +235,6 @@ def test_fencing_degradation_and_a_lost_quorum_are_each_reported_once(tmp_path, 
     with Cluster(tmp_path, count=3) as cluster:
         def lines(text):
             return [line for body in webhook.messages("degraded") for line in body["details"] if line.startswith(text)]
-        wait("all vote", lambda: cluster.admin.get("/api/v1/cluster").json()["failures_tolerated"] == 1)
         configure(cluster, "webhooks.chat", url=webhook.url)
         wait("the missing watchdog is reported", lambda: lines("New: n1 has no watchdog"))
         cluster.ctl("cluster", "transfer-leader", "n2")

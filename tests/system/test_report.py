@@ -111,8 +111,6 @@ def test_a_report_has_no_secret_and_collects_what_it_can(three, server, tmp_path
     assert server in files["config/backups.toml"] and "dc=example" in files["config/access/realms/corp.toml"]
     assert three.ctl("report", tmp_path / "healthy.tar.gz", check=False).returncode == 4
 
-    # Until the others vote, n1 is a quorum by itself.
-    wait("three voters", lambda: three.json("cluster", "status")["failures_tolerated"] == 1)
     n2.kill()
     n3.kill()
     files, missing = report("no-quorum", "--timeout", "3s")

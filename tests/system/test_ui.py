@@ -259,7 +259,6 @@ def test_the_pages_stay_readable_without_a_quorum(browser, cluster):
     with Cluster(cluster.folder / "three", count=3) as three:
         three.create_vm("web")
         three.put("ha/rules", '[rules.home]\nkind = "node-affinity"\nvms = ["web"]\nnodes = { n1 = 1 }\n')
-        wait("all nodes vote", lambda: three.admin.get("/api/v1/cluster").json()["failures_tolerated"] == 1)
         three.ctl("cluster", "transfer-leader", "n2")
         for node in three.nodes[1:]:
             node.kill()

@@ -271,7 +271,6 @@ def test_a_certificate_is_revoked_and_the_ca_is_rotated(browser):
 def test_nodes_are_renamed_rebooted_and_shut_down(browser):
     with own_nodes(browser, 3) as ui:
         cluster, (n1, n2, n3) = ui.cluster, ui.cluster.nodes
-        wait("all nodes vote", lambda: cluster.json("cluster", "status")["failures_tolerated"] == 1)
         page = ui.log_in(path="/nodes")
         # Without a watchdog, an agent does not reset its machine.
         ui.allow("status of 4.*/rehearse|status of 50[34]|net::ERR_")

@@ -92,7 +92,6 @@ def cluster():
             assert "No space left" in filled.stderr
             cluster.create_vm("here", 'nics = [{ network = "lan" }]', node="n1")
             cluster.create_vm("there", 'disks = [{ image = "shared/there.raw", size = "16MiB" }]', node="n3")
-            wait("all nodes vote", lambda: cluster.json("cluster", "status")["failures_tolerated"] == 1)
             yield cluster
 
 

@@ -45,7 +45,6 @@ def updatable():
         with open(cluster.node("n3").folder / "agent.toml", "a") as config:
             config.write("[node]\nwitness = true\n")
         with cluster:
-            wait("three voters", lambda: cluster.json("cluster", "status")["failures_tolerated"] == 1)
             yield cluster
 
 

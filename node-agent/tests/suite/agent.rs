@@ -372,22 +372,11 @@ async fn without_a_quorum_changes_are_refused_in_time_and_reads_answer() {
         rig.join(&first, &format!("n{number}")).await;
         others.push(rig);
     }
-    first.online(3).await;
+    first.three_voters().await;
     let local_network = WEB.replace("\"web\"", "\"db\"").replace("web.raw", "db.raw");
     // Any node takes the request.
     assert_eq!(others[1].create(&local_network).await.unwrap(), "db");
 
-    // Three voters first, or the two that go are no majority.
-    let begin = Instant::now();
-    loop {
-        let mut membership = MembershipClient::new(first.channel.clone());
-        let status = membership.status(ClusterStatusRequest {}).await.unwrap().into_inner();
-        if status.failures_tolerated == 1 {
-            break;
-        }
-        assert!(begin.elapsed() < Duration::from_secs(30), "no three voters: {status:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
     for other in &others {
         other.agent.end().await;
     }

@@ -35,7 +35,7 @@ async fn three(dirs: &[tempfile::TempDir]) -> Vec<Rig> {
         rig.join(&rigs[0], &format!("n{number}")).await;
         rigs.push(rig);
     }
-    rigs[0].online(3).await;
+    rigs[0].three_voters().await;
     rigs
 }
 

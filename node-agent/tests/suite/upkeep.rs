@@ -40,8 +40,7 @@ async fn a_vm_runs_on_while_its_node_gets_another_name_address_and_database() {
     second.join(&rig, "n2").await;
     let node = Rig::with(patient(dirs[2].path(), 1_010_000)).await;
     node.join(&rig, "n3").await;
-    rig.online(3).await;
-    until("all vote", async || third(&rig).await.voter).await;
+    rig.three_voters().await;
     start(&rig, "web", false, "n3").await;
     let process = |rig: &Rig| {
         let process = rig.agent.node().unwrap().supervisor.get(&"web".parse().unwrap()).unwrap();

@@ -522,7 +522,7 @@ async fn a_node_that_is_lost_for_good_is_fenced_by_hand() {
         other.join(&rig, &format!("n{number}")).await;
         others.push(other);
     }
-    rig.online(3).await;
+    rig.three_voters().await;
     start(&rig, "web", false, "n3").await;
     start(&rig, "db", false, "n3").await;
 

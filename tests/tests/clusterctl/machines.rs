@@ -8,7 +8,7 @@ use std::process::Command;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::statvfs::statvfs;
 use nix::unistd::Pid;
-use proto::v1::{HaStatus, Vm};
+use proto::v1::{ClusterStatus, HaStatus, Vm};
 use serde::de::DeserializeOwned;
 
 use super::rig::{Node, Ran, wait};
@@ -76,6 +76,7 @@ impl Machines {
         first.form("idle.bin", "firmware", &tests::guest::idle_firmware());
         others.iter().for_each(|other| first.admit(other));
         this.wait_online();
+        wait("all vote", || this.ask::<ClusterStatus>("cluster status").failures_tolerated == 1);
         Some(this)
     }
 

@@ -3,7 +3,6 @@
 use std::fs;
 
 use nix::sys::signal::{Signal, kill};
-use proto::v1::ClusterStatus;
 
 use super::boot::start_plain;
 use super::machines::Machines;
@@ -15,11 +14,6 @@ fn an_outage_shows_no_dead_vm_as_started_and_explains_each_boot() {
     let has = |machines: &Machines, node: &str, file: &str, words: &str| {
         fs::read_to_string(machines.node(node).path(file)).is_ok_and(|it| it.contains(words))
     };
-    wait("all nodes vote", || {
-        let status = machines.ctl("cluster status -o json").stdout;
-        let members = serde_json::from_str::<ClusterStatus>(&status).unwrap_or_default().members;
-        members.into_iter().filter_map(|it| it.member).filter(|it| it.voter).count() == 3
-    });
     start_plain(&machines, "plain", true);
     machines.start("web", "n1", "");
     wait("n2 has saved evidence", || has(&machines, "n2", "data/boots.json", "boot_id"));

@@ -89,6 +89,21 @@ impl Rig {
         }
     }
 
+    /// Waits until three nodes are online and vote. A node joins as a learner.
+    pub async fn three_voters(&self) {
+        self.online(3).await;
+        let mut membership = MembershipClient::new(self.channel.clone());
+        let begin = Instant::now();
+        loop {
+            let status = membership.status(ClusterStatusRequest {}).await.unwrap().into_inner();
+            if status.failures_tolerated == 1 {
+                return;
+            }
+            assert!(begin.elapsed() < Duration::from_secs(30), "no three voters: {status:?}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     pub async fn pool(&self, name: &str, kind: &str, path: &Path) {
         let pool = Pool {
             name: name.into(),
