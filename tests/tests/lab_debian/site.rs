@@ -327,6 +327,24 @@ impl Site {
         Ok(Vm { guest, pool, boot_id })
     }
 
+    /// Creates and starts a VM whose disks may take an emulated node longer than the command waits.
+    pub(crate) fn create_slow_vm(
+        &self,
+        node: u32,
+        name: &str,
+        document: &str,
+    ) -> anyhow::Result<()> {
+        if let Err(error) = self.lab.create_vm(node, name, document, Some(node)) {
+            let vm = self.lab.vm(node, name);
+            ensure!(vm.is_ok_and(|vm| matches!(&*vm.phase, "starting" | "started")), "{error:#}");
+            self.say(&format!("  {error:#}"));
+        }
+        let waited = self.lab.wait_vm(node, name, LIMIT, "the VM runs on its node", |vm| {
+            vm.phase == "started" && vm.node == format!("node{node}")
+        });
+        waited.map(drop)
+    }
+
     /// Stops a VM, checks its records, and deletes it. In a block pool, deletes its disk too.
     pub(crate) fn finish(&self, vm: &Vm) -> anyhow::Result<()> {
         let written = self.status(vm)?.last_record;

@@ -13,7 +13,7 @@ use super::MIB;
 use super::meter::Meter;
 use crate::replicated::subject::repair;
 use crate::replicated::watch::{self, LONGEST, NO_PROGRESS};
-use crate::site::{LIMIT, Site};
+use crate::site::Site;
 
 const VMS: u64 = 4;
 const DISKS: u64 = 10;
@@ -80,16 +80,7 @@ fn create(site: &Site) -> anyhow::Result<()> {
         for (image, _) in volumes(vm) {
             document += &format!("[[disks]]\nimage = '{image}'\nsize = '1GiB'\n");
         }
-        // An emulated node may take longer to create ten disks than the command waits for a start.
-        if let Err(error) = site.lab.create_vm(1, &name, &document, Some(1)) {
-            let goes_on =
-                site.lab.vm(1, &name).is_ok_and(|vm| matches!(&*vm.phase, "starting" | "started"));
-            ensure!(goes_on, "{error:#}");
-            site.say(&format!("  {error:#}"));
-        }
-        site.lab.wait_vm(1, &name, LIMIT, "the VM runs on node1", |vm| {
-            vm.phase == "started" && vm.node == "node1"
-        })?;
+        site.create_slow_vm(1, &name, &document)?;
         site.say(&format!("  {name} runs"));
     }
     wait_all(site, "are in sync", is_settled)?;

@@ -79,8 +79,8 @@ impl Features {
         slow_ctl(site, 1, &format!("storage create ceph {}", ceph_flags()))?;
 
         let boots = start_tenants(site)?;
-        site.lab.create_vm(HOME, "pc", PC, Some(HOME))?;
-        site.lab.create_vm(HOME, "san", SAN, Some(HOME))?;
+        site.create_slow_vm(HOME, "pc", PC)?;
+        site.create_slow_vm(HOME, "san", SAN)?;
         let hook = format!("notifications.webhooks.hook.url=http://{server}:8080/");
         site.ctl(1, &format!("config set cluster migration.downtime=2s {hook}"))?;
         for line in [
