@@ -10,7 +10,7 @@ import threading
 import tomllib
 
 import pytest
-from cluster import PASSWORD, free_port, wait
+from cluster import PASSWORD, free_port
 from conftest import formed
 from monitoring import fail_a_task
 
