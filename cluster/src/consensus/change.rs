@@ -72,10 +72,15 @@ fn reachable(metrics: &Metrics, within: Duration) -> BTreeSet<u64> {
 }
 
 /// The membership as it is, once a majority of the voters without a node has answered.
-async fn without(raft: &Raft, id: u64, within: Duration) -> Result<Metrics, Forwarded> {
+async fn without(
+    raft: &Raft,
+    peers: &Peers,
+    id: u64,
+    within: Duration,
+) -> Result<Metrics, Forwarded> {
     // Only who answers from now on counts: a voter that died a moment ago must not be relied on, or
     // the change itself would wait for it for ever.
-    let begin = Instant::now();
+    let (begin, sent) = (Instant::now(), peers.answered().count());
     loop {
         let metrics = current_metrics(raft);
         if !leads(&metrics) {
@@ -89,7 +94,8 @@ async fn without(raft: &Raft, id: u64, within: Duration) -> Result<Metrics, Forw
         if voters.is_empty() {
             return Err(Forwarded::LastNode);
         }
-        let alive = reachable(&metrics, begin.elapsed());
+        let mut alive = peers.answered().since(metrics.current_term, sent);
+        alive.insert(metrics.id);
         let left = voters.intersection(&alive).count();
         if left * 2 > voters.len() {
             return Ok(metrics);
@@ -114,7 +120,7 @@ pub(crate) async fn remove(
     limit: Duration,
     within: Duration,
 ) -> Forwarded {
-    let metrics = match without(raft, id, within).await {
+    let metrics = match without(raft, peers, id, within).await {
         Ok(metrics) => metrics,
         Err(refusal) => return refusal,
     };
@@ -138,6 +144,7 @@ pub(crate) async fn remove(
 /// [`remove`], and one at a time. Why it may: `crate::recovery::rebuild`.
 pub(crate) async fn begin_anew(
     raft: &Raft,
+    peers: &Peers,
     id: u64,
     limit: Duration,
     within: Duration,
@@ -150,7 +157,7 @@ pub(crate) async fn begin_anew(
         }
         tokio::time::sleep(PAUSE).await;
     }
-    let judged = without(raft, id, within).await;
+    let judged = without(raft, peers, id, within).await;
     // First: where too few are left because of another one that is being rebuilt, this helps.
     if let Some(refusal) = another_anew(&current_metrics(raft), id) {
         return refusal;

@@ -62,14 +62,20 @@ impl Answered {
         count: u64,
         enough: impl Fn(&BTreeSet<u64>) -> bool,
     ) {
-        let since = |latest: &Latest| {
-            let is_since = |sent: &Sent| sent.term == term && sent.number > count;
-            let members = latest.iter().filter(|(_, sent)| is_since(sent));
-            members.map(|(member, _)| *member).collect::<BTreeSet<u64>>()
-        };
         // It only fails where the sender is gone, which is part of this.
-        let _ = self.latest.subscribe().wait_for(|latest| enough(&since(latest))).await;
+        let _ =
+            self.latest.subscribe().wait_for(|latest| enough(&since(latest, term, count))).await;
     }
+
+    /// The members that [`Self::wait`] would count now.
+    pub(super) fn since(&self, term: u64, count: u64) -> BTreeSet<u64> {
+        since(&self.latest.borrow(), term, count)
+    }
+}
+
+fn since(latest: &Latest, term: u64, count: u64) -> BTreeSet<u64> {
+    let members = latest.iter().filter(|(_, sent)| sent.term == term && sent.number > count);
+    members.map(|(member, _)| *member).collect()
 }
 
 /// Whether those who have answered are, with the leader itself, a majority of each set of voters.

@@ -290,7 +290,7 @@ pub(crate) fn member_count(metrics: &Metrics) -> usize {
     metrics.membership_config.membership().nodes().count()
 }
 
-/// Time since this leader sent what another member last answered.
+/// Time since this leader sent what another member last answered. A [late](super::late_heartbeat) answer looks newer.
 pub(crate) fn contact_ms(metrics: &Metrics, member: u64) -> Option<u64> {
     let acked = metrics.heartbeat.as_ref()?.get(&member)?.as_ref()?;
     u64::try_from(acked.elapsed().as_millis()).ok()

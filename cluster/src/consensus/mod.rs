@@ -10,6 +10,7 @@ mod checksum;
 pub(crate) mod encoding;
 mod fault;
 mod follower_acks;
+mod late_heartbeat;
 pub(crate) mod lead;
 mod log_cache;
 mod log_store;

@@ -29,6 +29,7 @@ use tonic::transport::Channel;
 use super::ack_policy::Owed;
 use super::encoding::{self, Encoded, from_message, to_message};
 use super::follower_acks::{Answered, Sent};
+use super::late_heartbeat::InFlight;
 use super::reachability::{Failure, REPORTED, Reachability, Report};
 use super::snapshot::{Outgoing, SnapshotData};
 use super::stuck::until_stuck;
@@ -273,6 +274,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             client: self.peers.dedicated(target).map(raft_client),
             append_limit: self.append_limit,
             peer: Peer { id: target, peers: self.peers.clone(), removed: self.removed.clone() },
+            heartbeat: InFlight::none(),
         }
     }
 }
@@ -284,6 +286,7 @@ pub(crate) struct Link {
     client: Option<RaftClient<Channel>>,
     append_limit: Duration,
     peer: Peer,
+    heartbeat: InFlight<(Vote, Option<LogId>), Rpc<AppendEntriesResponse<TypeConfig>>>,
 }
 
 /// Whom it goes to, and what is made of its failures.
@@ -328,12 +331,50 @@ impl Peer {
         }
     }
 
+    async fn unary<Q: Encoded, A: Encoded, F>(
+        &self,
+        client: RaftClient<Channel>,
+        request: &Q,
+        limit: Duration,
+        call: impl FnOnce(RaftClient<Channel>, RaftMessage) -> F,
+    ) -> Rpc<A>
+    where
+        F: Future<Output = Result<tonic::Response<RaftMessage>, Status>>,
+    {
+        let message = to_message(request).map_err(|status| self.failed(&status))?;
+        let request = tokio::time::timeout(limit, call(client, message));
+        let mut pending = Pending(Some(self));
+        let answer = request.await;
+        pending.0.take();
+        let answer = answer.map_err(|_| self.silent())?.map_err(|status| self.failed(&status))?;
+        self.log_answer();
+        from_message(answer.get_ref()).map_err(|status| self.failed(&status))
+    }
+
+    async fn append(
+        self,
+        client: RaftClient<Channel>,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        limit: Duration,
+    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+        let sent = self.peers.answered.send(rpc.vote.leader_id.term);
+        let answer: AppendEntriesResponse<TypeConfig> = self
+            .unary(client, &rpc, limit, |mut client, message| async move {
+                client.append_once(message).await
+            })
+            .await?;
+        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+            self.peers.answered.note(self.id, sent);
+        }
+        Ok(answer)
+    }
+
     fn silent(&self) -> RPCError<TypeConfig> {
         self.failed(&Status::deadline_exceeded("no answer in time"))
     }
 }
 
-/// A request in flight. openraft drops heartbeats and votes that take too long, which is the only
+/// A request in flight. Heartbeats and votes that take too long are dropped, which is the only
 /// sign of a member that has lost power.
 struct Pending<'a>(Option<&'a Peer>);
 
@@ -356,26 +397,6 @@ impl Link {
         self.client.clone().ok_or_else(|| unreachable("the member's name is not a valid host name"))
     }
 
-    async fn unary<Q: Encoded, A: Encoded, F>(
-        &self,
-        request: &Q,
-        limit: Duration,
-        call: impl FnOnce(RaftClient<Channel>, RaftMessage) -> F,
-    ) -> Rpc<A>
-    where
-        F: Future<Output = Result<tonic::Response<RaftMessage>, Status>>,
-    {
-        let peer = &self.peer;
-        let message = to_message(request).map_err(|status| peer.failed(&status))?;
-        let request = tokio::time::timeout(limit, call(self.client()?, message));
-        let mut pending = Pending(Some(peer));
-        let answer = request.await;
-        pending.0.take();
-        let answer = answer.map_err(|_| peer.silent())?.map_err(|status| peer.failed(&status))?;
-        peer.log_answer();
-        from_message(answer.get_ref()).map_err(|status| peer.failed(&status))
-    }
-
     /// Sends a message of an election, which may arrive twice without harm.
     ///
     /// openraft makes a new `Link` for each one, and a TCP and TLS handshake on a busy or distant member can
@@ -391,19 +412,20 @@ impl Link {
         F: Future<Output = Result<tonic::Response<RaftMessage>, Status>>,
     {
         let kept = self.peer.peers.kept(self.peer.id).map(raft_client);
-        self.unary(request, limit, |fresh, message| async move {
-            let Some(kept) = kept else { return call(fresh, message).await };
-            let mut first = std::pin::pin!(call(kept, message.clone()));
-            match tokio::time::timeout(limit / 3, &mut first).await {
-                Ok(Ok(answer)) => Ok(answer),
-                Ok(Err(_)) => call(fresh, message).await,
-                Err(_) => {
-                    let second = std::pin::pin!(call(fresh, message));
-                    futures::future::select_ok([first, second]).await.map(|(answer, _)| answer)
+        self.peer
+            .unary(self.client()?, request, limit, |fresh, message| async move {
+                let Some(kept) = kept else { return call(fresh, message).await };
+                let mut first = std::pin::pin!(call(kept, message.clone()));
+                match tokio::time::timeout(limit / 3, &mut first).await {
+                    Ok(Ok(answer)) => Ok(answer),
+                    Ok(Err(_)) => call(fresh, message).await,
+                    Err(_) => {
+                        let second = std::pin::pin!(call(fresh, message));
+                        futures::future::select_ok([first, second]).await.map(|(answer, _)| answer)
+                    }
                 }
-            }
-        })
-        .await
+            })
+            .await
     }
 }
 
@@ -427,16 +449,13 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        let sent = self.peer.peers.answered.send(rpc.vote.leader_id.term);
-        let answer: AppendEntriesResponse<TypeConfig> = self
-            .unary(&rpc, self.append_limit, |mut client, message| async move {
-                client.append_once(message).await
-            })
-            .await?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-            self.peer.peers.answered.note(self.peer.id, sent);
+        let (peer, client, limit) = (self.peer.clone(), self.client()?, self.append_limit);
+        if !rpc.entries.is_empty() {
+            return peer.append(client, rpc, limit).await;
         }
-        Ok(answer)
+        // The next heartbeat replaces this one before it times out, which would mark the member as away.
+        let key = (rpc.vote, rpc.prev_log_id);
+        self.heartbeat.answer(key, limit, peer.append(client, rpc, 2 * limit).boxed()).await
     }
 
     fn stream_append<'s, S>(

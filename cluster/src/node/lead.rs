@@ -108,7 +108,9 @@ impl Node {
             Forward::Remove { id } => {
                 change::remove(&self.raft, &self.peers, id, limit, silence).await
             }
-            Forward::BeginAnew { id } => change::begin_anew(&self.raft, id, limit, silence).await,
+            Forward::BeginAnew { id } => {
+                change::begin_anew(&self.raft, &self.peers, id, limit, silence).await
+            }
             Forward::Transfer { from, to } => {
                 change::transfer(&self.raft, &self.peers, from, to, limit, silence).await
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ use cluster::{
 };
 use futures::StreamExt;
 use proto_types::{NodeId, Revision};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 async fn value(cluster: &Cluster, key: &str) -> Outcome<Option<String>> {
     let (kv, _) = cluster.get(key, Consistency::Linearizable).await?;
@@ -232,6 +233,35 @@ struct Watched {
     /// Each new connection takes longer than a vote may.
     dials_slowly: AtomicBool,
     hangs: Arc<AtomicBool>,
+    /// Added to each round trip of its connections.
+    delay_ms: Arc<AtomicU64>,
+}
+
+/// The same connection, whose incoming bytes are late.
+fn delayed(connection: Connection, delay_ms: Arc<AtomicU64>) -> Connection {
+    let (ours, theirs) = tokio::io::duplex(1 << 16);
+    let (mut requests, mut answers) = tokio::io::split(ours);
+    let (mut from, mut to) = tokio::io::split(connection);
+    let (queue, mut queued) = tokio::sync::mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        let _ = tokio::io::copy(&mut requests, &mut to).await;
+        to.shutdown().await
+    });
+    tokio::spawn(async move {
+        let mut buffer = [0; 4096];
+        while let Ok(length @ 1..) = from.read(&mut buffer).await {
+            let due = Instant::now() + Duration::from_millis(delay_ms.load(Ordering::Relaxed));
+            let _ = queue.send((due, buffer[..length].to_vec()));
+        }
+    });
+    tokio::spawn(async move {
+        while let Some((due, bytes)) = queued.recv().await {
+            tokio::time::sleep_until(due.into()).await;
+            answers.write_all(&bytes).await?;
+        }
+        answers.shutdown().await
+    });
+    Box::new(theirs)
 }
 
 #[async_trait::async_trait]
@@ -241,7 +271,7 @@ impl Host for Watched {
         if self.dials_slowly.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(600)).await;
         }
-        ThisHost.dial(address).await
+        Ok(delayed(ThisHost.dial(address).await?, self.delay_ms.clone()))
     }
     fn group_commit(&self, folder: &Path, sync: SyncNow) -> std::io::Result<Box<dyn GroupCommit>> {
         let hangs = self.hangs.clone();
@@ -307,6 +337,20 @@ fn a_leader_is_elected_where_a_handshake_takes_longer_than_a_vote_may() -> Outco
     lab.wait("a write is committed", |_| {
         Ok(survivor.run(|c| async move { c.txn(Txn::new().put("x", "1")).await })?.is_ok())
     })
+}
+
+#[test]
+fn a_leader_keeps_its_quorum_when_answers_take_longer_than_a_heartbeat() -> Outcome {
+    let (lab, hosts) = watched()?;
+    let leader = &lab.nodes[lab.leader()?];
+    for host in &hosts {
+        host.delay_ms.store(250, Ordering::Relaxed);
+    }
+    // Several, because answers to the last log entries may confirm the first.
+    for _ in 0..4 {
+        leader.run(|c| async move { c.get("x", Consistency::Linearizable).await })??;
+    }
+    Ok(())
 }
 
 /// Raft stands still there, with its vote on the way to the disk. A node's lease is not to end for that.
