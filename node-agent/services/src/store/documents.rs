@@ -21,13 +21,13 @@ fn node_document(kv: &KeyValue) -> NodeDocument {
 
 impl Store {
     /// The readable entries of a cluster-wide document. A missing document counts as an empty one.
-    pub async fn entries<T: Document + Default>(
+    pub async fn entries<T: Document + Default + Clone + Send + 'static>(
         &self,
         path: &str,
         consistency: Consistency,
     ) -> Result<Partial<T>, RecordError> {
         let text = self.text(path, consistency).await?;
-        Ok(lenient::by_entry(text.as_ref().map_or("", |text| &text.value)))
+        Ok(self.parsed.get(text.map(|text| text.value).unwrap_or_default(), lenient::by_entry))
     }
 
     /// A VM whose document is unusable, and has this `pool/name` in its text.

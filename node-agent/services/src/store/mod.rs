@@ -23,6 +23,7 @@ mod index;
 mod index_tests;
 pub mod lenient;
 pub mod mappings;
+mod parsed;
 mod records;
 mod replicas;
 mod salvage;

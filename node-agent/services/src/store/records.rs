@@ -16,6 +16,7 @@ use tokio::sync::Mutex;
 
 use super::catch_up::Replica;
 use super::firewall::FirewallCache;
+use super::parsed::Parsed;
 use super::salvage::{self, UnreadablePlacement};
 use super::{RecordError, UpdateError};
 use crate::storage::Pools;
@@ -37,6 +38,7 @@ pub struct Store {
     cluster: Cluster,
     pub(super) replica: Arc<Mutex<Replica>>,
     pub(super) firewall_cache: FirewallCache,
+    pub(super) parsed: Parsed,
 }
 
 /// A record as JSON bytes. Records are plain structs with text keys: they always serialize.
@@ -61,7 +63,12 @@ impl Store {
     /// Over a member's handle.
     #[must_use]
     pub fn new(cluster: Cluster) -> Self {
-        Self { cluster, replica: Arc::default(), firewall_cache: FirewallCache::default() }
+        Self {
+            cluster,
+            replica: Arc::default(),
+            firewall_cache: FirewallCache::default(),
+            parsed: Parsed::default(),
+        }
     }
 
     /// The untyped store below.
