@@ -29,6 +29,13 @@ pub struct Incoming {
     fenced_locks: Vec<FencedLock>,
 }
 
+/// An incoming VM whose disks are ready on this node.
+#[derive(Debug)]
+pub struct Attached {
+    launch: Launch,
+    protocol: u32,
+}
+
 impl Incoming {
     /// Receives on `listen`; sources connect to `advertise` (a host name or address).
     #[must_use]
@@ -55,6 +62,17 @@ impl Incoming {
         deadline_ns: Option<u64>,
         guard: impl Send + 'static,
     ) -> Result<PrepareMigrationResponse, MigrationError> {
+        self.start(self.attach(request, pools, networks, guard).await?, deadline_ns).await
+    }
+
+    /// The first half of [`Self::prepare`], which waits for storage. It can take longer than a lease lasts.
+    pub async fn attach(
+        &self,
+        request: &PrepareMigrationRequest,
+        pools: &Pools,
+        networks: &[NetworkRecord],
+        guard: impl Send + 'static,
+    ) -> Result<Attached, MigrationError> {
         if let Ok(name) = request.vm.parse::<Name>()
             && self.supervisor.is_busy(&name)
         {
@@ -64,8 +82,6 @@ impl Incoming {
         let Resolved { mut launch, protocol, disks, heard } =
             self.resolve(request, pools, networks, Disks::Make, guard).await?;
         cpu::check(&launch, &request.vcpu_sample).await?;
-        let name = launch.name.clone();
-        launch.deadline_ns = deadline_ns.filter(|_| launch.ha);
         launch.fenced_locks.clone_from(&self.fenced_locks);
         launch.incoming = Some(IncomingLaunch {
             migration_id: request.migration_id.clone(),
@@ -76,6 +92,17 @@ impl Incoming {
             post_copy: request.post_copy,
             heard,
         });
+        Ok(Attached { launch, protocol })
+    }
+
+    /// The second half of [`Self::prepare`].
+    pub async fn start(
+        &self,
+        Attached { mut launch, protocol }: Attached,
+        deadline_ns: Option<u64>,
+    ) -> Result<PrepareMigrationResponse, MigrationError> {
+        let name = launch.name.clone();
+        launch.deadline_ns = deadline_ns.filter(|_| launch.ha);
         let started = self.supervisor.start(launch).await?;
         let (Some(listen), Some(target_fingerprint)) = (started.listen, started.fingerprint) else {
             self.supervisor.stop(&name, Stop::Kill).await?;

@@ -56,7 +56,7 @@ use vmm_core::migrate::{PROTOCOL_MAX, PROTOCOL_MIN};
 
 use crate::supervisor::{ResolveError, StartError, VmError};
 
-pub use incoming::{Incoming, vm_of};
+pub use incoming::{Attached, Incoming, vm_of};
 pub use manifest::Manifest;
 pub use source::run_source_timed;
 pub use source::{Moved, Rest, ask_target, run_source};

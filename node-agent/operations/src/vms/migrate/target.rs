@@ -38,11 +38,15 @@ pub async fn prepare(
     let settings = target.store.settings(Consistency::Stale).await?;
     target.supervisor.set_overcommit(settings.memory.overcommit);
     target.supervisor.set_level(target.store.cluster().level());
-    let deadline_ns = target.lease.deadline_ns();
-    let prepared = incoming(target)
-        .passing(fenced)
-        .prepare(message, &pools, &networks, deadline_ns, job.clone())
-        .await;
+    let incoming = incoming(target).passing(fenced);
+    let prepared = async {
+        let attached = incoming.attach(message, &pools, &networks, job.clone()).await?;
+        // After the disks, which can outlast a deadline. Before the placement, which fencing may have changed meanwhile.
+        let deadline_ns = target.lease.deadline_ns();
+        expected(target, vm, from, message).await?;
+        Ok::<_, Failure>(incoming.start(attached, deadline_ns).await?)
+    };
+    let prepared = prepared.await;
     // Disks may have been made for it, whatever becomes of it.
     target.reconciler.wake_disk_cleanup();
     let prepared = prepared?;
