@@ -25,7 +25,7 @@ use crate::failure::Failure;
 use crate::host::clock::unix_ms;
 use crate::operation::{Begin, Kind, Operation, Resource};
 use crate::storage::{Pools, StorageError};
-use crate::task::{TaskContext, TaskResult};
+use crate::task::{TaskContext, TaskError, TaskResult};
 use crate::vms::instant::{DiskInstant, Part, Quiescence};
 
 const OWNER_POLL: Duration = Duration::from_millis(200);
@@ -52,10 +52,11 @@ pub async fn start(
     let work = move |op: Operation| async move {
         let has_moved = AtomicBool::new(false);
         let mut backup = Box::pin(async {
+            let has_lapsed = own.vms.watch_lease(&name);
             let result = run(&own, &repo, &op, &name, &request, &has_moved).await;
             // The outcome is known without asking the repository.
             op.forget(|resource| matches!(resource, Resource::Backup { .. }));
-            result
+            result.map_err(|error| if has_lapsed() { after_lapse(error) } else { error })
         });
         tokio::select! {
             result = &mut backup => return result,
@@ -65,6 +66,19 @@ pub async fn start(
         tokio::join!(backup, op.unlock()).0
     };
     backups.operations.start(begin, work).await
+}
+
+/// Without a lease, an HA VM's disks cannot be read. A job tries again after `no-quorum`.
+fn after_lapse(error: TaskError) -> TaskError {
+    let effects = [Reason::BackupFailed, Reason::StorageUnavailable, Reason::VmProcessFailed];
+    match error {
+        TaskError::Failed(failure) if effects.contains(&failure.reason()) => {
+            let cause = format!("the VM's node lost contact with the cluster: {}", failure.cause());
+            let remedy = "run the backup again when `clusterctl cluster status` shows a quorum";
+            Failure::new(Reason::NoQuorum, cause).with_remedy(remedy).into()
+        }
+        other => other,
+    }
 }
 
 /// Returns once another node owns the VM.

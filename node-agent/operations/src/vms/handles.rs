@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ha_manager::Timing;
-use proto::NodeId;
+use proto::{Name, NodeId};
 
 use crate::config::Config;
 use crate::ha::Leader;
@@ -59,6 +59,16 @@ impl Vms {
             jobs: node.jobs.clone(),
             copies: node.copies.clone(),
             shutdowns: node.shutdowns.clone(),
+        }
+    }
+
+    /// Tells later whether this node lacks a lease or, for a running HA VM, has lacked one since now.
+    pub(crate) fn watch_lease(&self, vm: &Name) -> impl Fn() -> bool + use<> {
+        let (lease, changes) = (self.lease.clone(), self.lease.subscribe());
+        let was_isolated = self.supervisor.is_isolated(vm);
+        let is_ha = self.supervisor.get(vm).is_some_and(|process| process.ha);
+        move || {
+            was_isolated || !lease.may_start() || (is_ha && changes.has_changed().unwrap_or(false))
         }
     }
 

@@ -47,7 +47,7 @@ async fn lane(run: &Run, before: &JobRun, vms: Vec<Name>, total: u64) -> Result<
     for vm in vms {
         let outcome = match before.begun.get(vm.as_str()) {
             Some(None) => continue,
-            Some(Some(task_id)) => run.resume(task_id).await,
+            Some(Some(task_id)) => run.resume(vm.as_str(), task_id).await?,
             None if run.task.cancel().is_cancelled() => continue,
             None => {
                 run.note(|record| drop(record.begun.insert(vm.to_string(), Some(String::new()))))

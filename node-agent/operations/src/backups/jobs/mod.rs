@@ -2,7 +2,7 @@
 //! the leader's loop that starts them (`scheduler.rs`), and one run (`run.rs`, `steps.rs`).
 //!
 //! Invariant: a run, and each of its steps, begins only after a transaction that compares the job's
-//! record has noted it. So none begins twice, whichever nodes believe that they lead.
+//! record has noted it. So none runs twice at once, whichever nodes believe that they lead.
 
 mod lanes;
 mod run;

@@ -100,7 +100,7 @@ impl Run {
             self.task.log("continuing an interrupted run");
         }
         if !run.step.is_empty() && !run.step_ended {
-            let outcome = self.resume(&run.step_task_id).await;
+            let outcome = self.resume(&run.step, &run.step_task_id).await?;
             run = self.end_step(&run.step, outcome).await?;
         }
         let vms: Vec<Name> =
@@ -135,11 +135,25 @@ impl Run {
         self.end().await
     }
 
-    /// The outcome of a step that an earlier task of this run began.
-    pub(super) async fn resume(&self, task_id: &str) -> Result<(), Failure> {
-        match task_id {
+    /// The outcome of a step that an earlier task of this run began. The errors are those of [`Self::vm_step`].
+    pub(super) async fn resume(
+        &self,
+        step: &str,
+        task_id: &str,
+    ) -> Result<Result<(), Failure>, TaskError> {
+        let outcome = match task_id {
             "" => Err(Failure::new(Reason::Aborted, "interrupted, with an unknown outcome")),
             id => steps::follow(self, id).await,
+        };
+        let may_pass = |it: &Failure| {
+            is_transient(it) || (self.action == Action::Backup && is_interruption(it))
+        };
+        match (step.parse::<Name>(), &outcome) {
+            (Ok(vm), Err(failure)) if may_pass(failure) && !self.task.cancel().is_cancelled() => {
+                self.note(|run| set_task(run, &vm, "")).await?;
+                self.vm_step(&vm).await
+            }
+            _ => Ok(outcome),
         }
     }
 
@@ -147,6 +161,7 @@ impl Run {
     pub(super) async fn vm_step(&self, vm: &Name) -> Result<Result<(), Failure>, TaskError> {
         let mut pauses = BUSY_PAUSES.into_iter();
         loop {
+            let before = steps::resting_place(self, vm).await;
             let outcome = match steps::start(self, vm).await {
                 Ok(id) => {
                     self.task.log(format!("{vm}: task {id}"));
@@ -155,8 +170,10 @@ impl Run {
                 }
                 Err(failure) => Err(failure),
             };
-            let passing = [Reason::VmBusy, Reason::Conflict, Reason::NoQuorum];
-            let retry = outcome.as_ref().err().filter(|it| passing.contains(&it.reason()));
+            let has_moved = self.action == Action::Backup
+                && outcome.as_ref().is_err_and(is_interruption)
+                && (before.is_none() || before != steps::resting_place(self, vm).await);
+            let retry = outcome.as_ref().err().filter(|it| has_moved || is_transient(it));
             let (Some(failure), Some(pause)) = (retry, pauses.next()) else { return Ok(outcome) };
             self.task.log(format!("{vm}: trying again in {pause} s: {failure}"));
             tokio::select! {
@@ -254,6 +271,15 @@ impl Run {
         }
         Err(failure.into())
     }
+}
+
+fn is_transient(failure: &Failure) -> bool {
+    matches!(failure.reason(), Reason::VmBusy | Reason::Conflict | Reason::NoQuorum)
+}
+
+/// How a backup fails when its VM starts, stops or migrates.
+fn is_interruption(failure: &Failure) -> bool {
+    matches!(failure.reason(), Reason::WrongState | Reason::BackupFailed | Reason::VmProcessFailed)
 }
 
 fn set_task(run: &mut JobRun, vm: &Name, id: &str) {

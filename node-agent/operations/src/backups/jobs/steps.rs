@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use cluster::Consistency;
 use futures::TryStreamExt as _;
+use proto::record::Phase;
 use proto::v1::backups_client::BackupsClient;
 use proto::v1::tasks_client::TasksClient;
-use proto::{Name, NodeId, Reason, v1};
+use proto::{Generation, Name, NodeId, Reason, v1};
 use tonic::{Response, Status};
 
 use super::run::{Run, SCHEDULER};
@@ -75,6 +76,13 @@ pub(super) async fn start(run: &Run, vm: &Name) -> Result<String, Failure> {
     let mut client = BackupsClient::new(backups.peers.channel(host)?);
     let call = client.verify(run.caller.request(request)?);
     Ok(ask(&run.jobs, host, START_LIMIT, call).await?.task_id)
+}
+
+/// Changes when the VM starts, stops or moves. `None`: it is moving now, or its placement cannot be read.
+pub(super) async fn resting_place(run: &Run, vm: &Name) -> Option<(Generation, Phase)> {
+    let placement = run.jobs.backups.store.placement(vm).await.ok()??.value;
+    let is_moving = matches!(placement.phase, Phase::Migrating { .. } | Phase::Relocating { .. });
+    (!is_moving).then_some((placement.generation, placement.phase))
 }
 
 /// A task of any node.
