@@ -225,3 +225,15 @@ def test_the_history_follows_the_vm(cluster):
     assert not page["more"]
     for path, status in [("vms/blue.toml", 404), ("storage.toml", 400)]:
         assert api.get("/api/v1/history", params={"prefix": path, "follow": "true"}).status_code == status
+
+
+def test_the_logs_of_a_deleted_vm_are_removed(cluster):
+    logs = [cluster.nodes[0].folder / f"run/vms/{name}/console.log" for name in ("log-kept", "log-lost")]
+    for log in logs:
+        cluster.create_vm(log.parent.name)
+    for log in logs:
+        log.parent.mkdir(parents=True)
+        log.write_text("login:")
+    cluster.ctl("vm", "delete", "log-lost", "--yes")
+    wait("its run directory is gone", lambda: not logs[1].parent.exists())
+    assert logs[0].exists()

@@ -454,6 +454,7 @@ impl Agent {
             self.background(migrated_disks::follow(node.clone()));
             self.background(reconcile::space::follow(node.clone()));
             self.background(reconcile::crashes::follow(node.clone()));
+            self.background(reconcile::run_directories::follow(node.clone()));
             self.background(reconcile::isolation::follow(node.clone()));
             self.background(reconcile::disk_moves::follow(node.clone()));
             self.background(node.operations.clone().recover());

@@ -31,6 +31,7 @@ pub mod readiness;
 pub mod replication;
 pub mod replication_link;
 mod resume;
+pub mod run_directories;
 pub mod space;
 mod startup;
 pub mod store_changes;

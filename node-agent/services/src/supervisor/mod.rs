@@ -712,6 +712,12 @@ impl Supervisor {
         self.files(name).process_log()
     }
 
+    /// The VMs that have a run directory here, with or without a process.
+    pub fn run_directories(&self) -> Vec<Name> {
+        let all = Files::all(&self.shared.config.run_dir).unwrap_or_default();
+        all.into_iter().map(|(name, _)| name).collect()
+    }
+
     /// Removes what a VM that is gone for good leaves in the run folder.
     ///
     /// # Errors
