@@ -163,6 +163,8 @@ pub fn power_on(
     let mut command = Command::new(&state.qemu);
     command
         .current_dir(&own)
+        // Huge pages for the table of translated blocks, in which an emulated node spends a sixth of its time.
+        .env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1")
         // What the process is called, too, whatever has started the program.
         .args(["-name", &format!("node{number},process=qemu-node{number}")])
         .args(["-nodefaults", "-display", "none"])
