@@ -1,26 +1,23 @@
 """Work on an HA VM that outlasts its node's lease, or that a migration or an outage interrupts."""
 
-import ctypes
-import os
-import select
-import struct
-import time
-from concurrent.futures import ThreadPoolExecutor
+import subprocess
+from types import SimpleNamespace
 
 import pytest
-from cluster import LIMIT, descendants
+from cluster import wait
 from repositories import LOCK, Rest
-from test_backup_jobs import NEVER, ended
-from test_isolation import link_down, start, stop_and_check, wait_isolated
-
-FAN_CLOEXEC, FAN_CLASS_CONTENT, FAN_MARK_ADD, FAN_OPEN_PERM, FAN_ALLOW = 1, 4, 1, 0x10000, 1
+from test_backup_jobs import NEVER, add_vm, ended
+from test_isolation import file_on_n2, link_down, wait_isolated
+from test_links import agent_of
 
 
 @pytest.fixture(scope="module")
 def vm(machines):
-    vm = start(machines, "web")
-    yield vm
-    stop_and_check(vm)
+    add_vm(machines, "web", "ha.enabled = true", node="n2")
+    machines.ctl("vm", "start", "web")
+    vm = SimpleNamespace(cluster=machines, name="web", image=machines.folder / "shared/web.raw")
+    wait("it may be isolated", lambda: file_on_n2(vm, "isolation").read_bytes())
+    return vm
 
 
 def outage(vm):
@@ -43,30 +40,19 @@ def test_a_job_repeats_an_interrupted_backup(machines, vm, interrupt):
             interrupt(vm)
         runs = ended(machines, name)
         assert runs.get("last_success_unix_ms"), runs
-        assert len(vm.listed(name)) == 1
-
-
-def holding_opens(path):
-    """A fanotify(7) group. Each open of `path` waits until the group allows it or is closed."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    group = libc.fanotify_init(FAN_CLOEXEC | FAN_CLASS_CONTENT, os.O_RDONLY)
-    if group < 0 or libc.fanotify_mark(group, FAN_MARK_ADD, ctypes.c_uint64(FAN_OPEN_PERM), -1, bytes(path)):
-        pytest.skip(f"no fanotify permission events: {os.strerror(ctypes.get_errno())}")
-    return open(group, "r+b", buffering=0)
+        assert len(machines.json("backup", "list", vm.name, "--repo", name)["backups"]) == 1
 
 
 def test_a_migration_waits_for_a_disk_that_is_slower_than_the_lease(machines, vm):
-    lease_s, target = machines.json("ha", "status")["lease_ms"] / 1000, descendants(machines.node("n1").pid)
-    with ThreadPoolExecutor() as pool, holding_opens(vm.images()[0]) as group:
-        moved = pool.submit(machines.ctl, "vm", "migrate", vm.name, "n1")
-        while True:
-            assert select.select([group], [], [], LIMIT)[0], "the target does not open the disk"
-            descriptor, pid = struct.unpack("16xii", group.read(24))
-            os.close(descriptor)
-            if pid in target:
-                break
-            group.write(struct.pack("iI", descriptor, FAN_ALLOW))
-        # A deadline lies at most 0.6 of the lease ahead.
-        time.sleep(0.7 * lease_s)
-    moved.result()
+    # A deadline lies at most 0.6 of the lease ahead.
+    delay_ms = machines.json("ha", "status")["lease_ms"] * 7 // 10
+    slow_lookups = ["strace", "--follow-forks", "--detach-on=execve", f"--attach={agent_of(machines.node('n1'))}",
+                    f"--trace-path={vm.image}", "--trace=statx", f"--inject=statx:delay_enter={delay_ms}ms"]
+    with subprocess.Popen(slow_lookups, stderr=subprocess.PIPE, text=True) as tracer:
+        try:
+            assert "attached" in tracer.stderr.readline()
+            machines.ctl("vm", "migrate", vm.name, "n1")
+        finally:
+            tracer.terminate()
+        assert "(DELAYED)" in tracer.stderr.read()
     assert machines.json("vm", "show", vm.name)["node"] == "n1"
