@@ -52,6 +52,10 @@ EXISTING = """
 "path.user" = "other"
 "path.path" = "notes.toml"
 """
+HOOKS = """
+import schemathesis
+schemathesis.serializer.alias("application/x-tar", "application/octet-stream")
+"""
 
 
 def operations(description):
@@ -66,23 +70,35 @@ def assert_refused(api, description, calls):
                 assert answer.status_code == 403, f"{method} {path}: {answer.text}"
 
 
+def describe_each_event(stream):
+    """Our schema is that of the whole body, but schemathesis applies it to each event."""
+    data = {"type": "string", "contentMediaType": "application/json", "contentSchema": stream["x-event"]}
+    stream["schema"] = {"type": "object", "required": ["event", "data"], "anyOf": [
+        {"properties": {"event": {"const": "message"}, "data": data}},
+        {"properties": {"event": {"enum": ["end", "problem"]}}},
+    ]}
+
+
 def fuzz(cluster, secret, folder, skipped, config=""):
     description = cluster.api().get("/api/v1/openapi.json").json()
     assert_refused(cluster.api(secret), description, REACH_OUTSIDE - skipped)
     for operation in operations(description):
         operation["parameters"] = [parameter for parameter in operation["parameters"] if parameter["name"] != "url"]
+        if stream := operation["responses"].get("200", {}).get("content", {}).get("text/event-stream"):
+            describe_each_event(stream)
     excluded = [operation["operationId"] for operation in operations(description) if operation["x-call"] in skipped]
     assert {operation["x-call"] for operation in operations(description)} >= skipped
     (folder / "openapi.json").write_text(json.dumps(description))
     (folder / "schemathesis.toml").write_text(
         'headers = { Authorization = "Bearer ${SECRET}" }\n[phases.coverage]\nunexpected-methods = []\n' + config)
+    (folder / "hooks.py").write_text(HOOKS)
     ran = subprocess.run(
         [sys.executable, "-m", "schemathesis.cli", "run", "openapi.json", "--url", f"{cluster.url}/api/v1",
          "--tls-verify", cluster.ca, "--checks", CHECKS, "--phases", "coverage,fuzzing", "--max-examples", "15",
          "--seed", "1", "--generation-database", "none", "--generation-with-security-parameters", "false",
          "--suppress-health-check", "all", "--request-timeout", "60", "--no-color",
          *(word for name in excluded for word in ("--exclude-operation-id", name))],
-        cwd=folder, env={**os.environ, "SECRET": secret}, text=True, capture_output=True)
+        cwd=folder, env={**os.environ, "SECRET": secret, "SCHEMATHESIS_HOOKS": "hooks"}, text=True, capture_output=True)
     assert ran.returncode == 0, ran.stdout[-30000:] + ran.stderr
     assert f"Tested: {len(operations(description)) - len(excluded)}\n" in ran.stdout, ran.stdout[-3000:]
     assert cluster.api(secret).get("/api/v1/vms").status_code == 200, "the session must last for the whole run"
