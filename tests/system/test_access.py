@@ -71,7 +71,9 @@ def test_every_route_with_every_role_and_with_none(tmp_path_factory):
                 if needs == 0 or (rank >= needs and call in RESETS):
                     continue
                 status = status_of(cluster, secret, user if OWN.match(call) else "nope", verb, path, operation)
-                if rank < needs:
+                if call == "Tasks.Get" and rank == RANK["login"]:
+                    holds = status == 404  # a user's own task stays visible after the last grant is gone
+                elif rank < needs:
                     holds = status == (403 if rank else 401)
                 elif verb != "get" and (OWN.match(call) or call == "Membership.IssueClient"):
                     holds = status != 401  # a token may not change its user's credentials

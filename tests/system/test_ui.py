@@ -260,9 +260,11 @@ def test_the_pages_stay_readable_without_a_quorum(browser, cluster):
         three.create_vm("web")
         three.put("ha/rules", '[rules.home]\nkind = "node-affinity"\nvms = ["web"]\nnodes = { n1 = 1 }\n')
         three.ctl("cluster", "transfer-leader", "n2")
+        # Its first use creates the user, which needs the quorum.
+        admin = three.admin
         for node in three.nodes[1:]:
             node.kill()
-        wait("n1 misses its leader", lambda: three.admin.get("/api/v1/session").json()["read_only"])
+        wait("n1 misses its leader", lambda: admin.get("/api/v1/session").json()["read_only"])
         ui = Ui(browser, three, color_scheme="dark")
         ui.allow("status of 503")
         page = ui.log_in()
