@@ -100,9 +100,10 @@ def start_qemu(firmware, number, cleanup):
     console.touch()
     with open(disk, "wb") as file:
         file.truncate(DISK_MIB << 20)
+    # QEMU's PIT ticks from the reset on, whereas Holdfast's waits for the guest to program it.
     process = cleanup.enter_context(subprocess.Popen([
-        "qemu-system-x86_64", "-M", "microvm", "-accel", "kvm", "-cpu", "host", "-nodefaults", "-no-user-config",
-        "-display", "none", "-m", str(MEMORY_MIB), "-bios", firmware, "-serial", f"file:{console}",
+        "qemu-system-x86_64", "-M", "microvm,pit=off", "-accel", "kvm", "-cpu", "host", "-nodefaults",
+        "-no-user-config", "-display", "none", "-m", str(MEMORY_MIB), "-bios", firmware, "-serial", f"file:{console}",
         "-drive", f"id=disk,file={disk},format=raw,if=none", "-device", "virtio-blk-device,drive=disk",
         "-netdev", "tap,id=nic,script=no,downscript=no", "-device", "virtio-net-device,netdev=nic",
     ], stdin=subprocess.DEVNULL))
