@@ -151,6 +151,7 @@ def test_a_failed_link_is_replaced_and_reported(site):
 
 
 @pytest.mark.full
+@pytest.mark.needs("kvm")
 @pytest.mark.parametrize("site", [IPV4, IPV6], ids=["ipv4", "ipv6"], indirect=True)
 def test_either_switch_can_fail_behind_a_closed_firewall(site):
     n1, n2, _ = site.nodes
@@ -175,6 +176,7 @@ def test_either_switch_can_fail_behind_a_closed_firewall(site):
 
 
 @pytest.mark.full
+@pytest.mark.needs("kvm")
 def test_a_link_flaps_and_loses_packets_one_way(site):
     n1, n2, n3 = site.nodes
     with guarded_vm(site, n2), between(n1, n2) as ends:
