@@ -16,8 +16,8 @@ HERE = Path(__file__).parent
 PROGRAMS = Path(os.environ["HOLDFAST_PROGRAMS"])
 GUEST_DIR = Path(os.environ["HOLDFAST_CACHE"], "images/guest")
 PASSWORD = "correct horse battery"
-# Longer than anything here takes on a slow machine, in seconds. An emulated node needs minutes for a backup.
-LIMIT = 300 if "HOLDFAST_NODE_REPORTS" in os.environ else 90
+# Longer than anything here takes on a slow machine, in seconds.
+LIMIT = 90
 NAMESPACES = 'exec unshare --net --mount --pid --kill-child --mount-proc sh "$@" 3</proc/self/ns/net'
 AGENT_PROGRAMS = ["restic", "fusermount", "fusermount3", "ssh", "nft", "conntrack", "wg"]
 # Below the ephemeral range, so that no outgoing connection takes one. The tests have a network namespace of their own.

@@ -1,23 +1,19 @@
 """Work on an HA VM that outlasts its node's lease, or that a migration or an outage interrupts."""
 
 import subprocess
-from types import SimpleNamespace
 
 import pytest
-from cluster import wait
 from repositories import LOCK, Rest
-from test_backup_jobs import NEVER, add_vm, ended
-from test_isolation import file_on_n2, link_down, wait_isolated
+from test_backup_jobs import NEVER, ended
+from test_isolation import link_down, start, stop_and_check, wait_isolated
 from test_links import agent_of
 
 
 @pytest.fixture(scope="module")
 def vm(machines):
-    add_vm(machines, "web", "ha.enabled = true", node="n2")
-    machines.ctl("vm", "start", "web")
-    vm = SimpleNamespace(cluster=machines, name="web", image=machines.folder / "shared/web.raw")
-    wait("it may be isolated", lambda: file_on_n2(vm, "isolation").read_bytes())
-    return vm
+    vm = start(machines, "web")
+    yield vm
+    stop_and_check(vm)
 
 
 def outage(vm):
@@ -40,14 +36,14 @@ def test_a_job_repeats_an_interrupted_backup(machines, vm, interrupt):
             interrupt(vm)
         runs = ended(machines, name)
         assert runs.get("last_success_unix_ms"), runs
-        assert len(machines.json("backup", "list", vm.name, "--repo", name)["backups"]) == 1
+        assert len(vm.listed(name)) == 1
 
 
 def test_a_migration_waits_for_a_disk_that_is_slower_than_the_lease(machines, vm):
     # A deadline lies at most 0.6 of the lease ahead.
     delay_ms = machines.json("ha", "status")["lease_ms"] * 7 // 10
     slow_lookups = ["strace", "--follow-forks", "--detach-on=execve", f"--attach={agent_of(machines.node('n1'))}",
-                    f"--trace-path={vm.image}", "--trace=statx", f"--inject=statx:delay_enter={delay_ms}ms"]
+                    f"--trace-path={vm.images()[0]}", "--trace=statx", f"--inject=statx:delay_enter={delay_ms}ms"]
     with subprocess.Popen(slow_lookups, stderr=subprocess.PIPE, text=True) as tracer:
         try:
             assert "attached" in tracer.stderr.readline()
