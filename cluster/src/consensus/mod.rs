@@ -9,6 +9,7 @@ pub(crate) mod change;
 mod checksum;
 pub(crate) mod encoding;
 mod fault;
+mod first_heartbeats;
 mod follower_acks;
 mod late_heartbeat;
 pub(crate) mod lead;

@@ -28,6 +28,7 @@ use tonic::transport::Channel;
 
 use super::ack_policy::Owed;
 use super::encoding::{self, Encoded, from_message, to_message};
+use super::first_heartbeats::Interim;
 use super::follower_acks::{Answered, Sent};
 use super::late_heartbeat::InFlight;
 use super::reachability::{Failure, REPORTED, Reachability, Report};
@@ -275,7 +276,16 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             append_limit: self.append_limit,
             peer: Peer { id: target, peers: self.peers.clone(), removed: self.removed.clone() },
             heartbeat: InFlight::none(),
+            interim: None,
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &MemberNode) -> Link {
+        let link = self.new_client(target, node).await;
+        // Votes have opened one to each voter. None is made for a learner, which calls no election.
+        let shared = self.peers.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let clients = shared.get(&target).cloned().map(raft_client).zip(link.client.clone());
+        Link { interim: clients.map(|(shared, own)| Interim::new(shared, own)), ..link }
     }
 }
 
@@ -287,6 +297,7 @@ pub(crate) struct Link {
     append_limit: Duration,
     peer: Peer,
     heartbeat: InFlight<(Vote, Option<LogId>), Rpc<AppendEntriesResponse<TypeConfig>>>,
+    interim: Option<Interim>,
 }
 
 /// Whom it goes to, and what is made of its failures.
@@ -354,13 +365,17 @@ impl Peer {
     async fn append(
         self,
         client: RaftClient<Channel>,
+        also: Option<RaftClient<Channel>>,
         rpc: AppendEntriesRequest<TypeConfig>,
         limit: Duration,
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
         let sent = self.peers.answered.send(rpc.vote.leader_id.term);
         let answer: AppendEntriesResponse<TypeConfig> = self
             .unary(client, &rpc, limit, |mut client, message| async move {
-                client.append_once(message).await
+                let Some(mut also) = also else { return client.append_once(message).await };
+                let first = std::pin::pin!(also.append_once(message.clone()));
+                let second = std::pin::pin!(client.append_once(message));
+                futures::future::select_ok([first, second]).await.map(|(answer, _)| answer)
             })
             .await?;
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
@@ -451,11 +466,12 @@ impl RaftNetworkV2<TypeConfig> for Link {
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
         let (peer, client, limit) = (self.peer.clone(), self.client()?, self.append_limit);
         if !rpc.entries.is_empty() {
-            return peer.append(client, rpc, limit).await;
+            return peer.append(client, None, rpc, limit).await;
         }
         // The next heartbeat replaces this one before it times out, which would mark the member as away.
         let key = (rpc.vote, rpc.prev_log_id);
-        self.heartbeat.answer(key, limit, peer.append(client, rpc, 2 * limit).boxed()).await
+        let also = self.interim.as_mut().and_then(Interim::client);
+        self.heartbeat.answer(key, limit, peer.append(client, also, rpc, 2 * limit).boxed()).await
     }
 
     fn stream_append<'s, S>(

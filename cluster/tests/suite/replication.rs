@@ -230,8 +230,8 @@ fn a_request_to_a_leader_that_hangs_goes_to_the_next_one() -> Outcome {
 #[derive(Debug, Default)]
 struct Watched {
     dialled: AtomicUsize,
-    /// Each new connection takes longer than a vote may.
-    dials_slowly: AtomicBool,
+    /// How long each new connection takes.
+    dial_ms: AtomicU64,
     hangs: Arc<AtomicBool>,
     /// Added to each round trip of its connections.
     delay_ms: Arc<AtomicU64>,
@@ -268,9 +268,7 @@ fn delayed(connection: Connection, delay_ms: Arc<AtomicU64>) -> Connection {
 impl Host for Watched {
     async fn dial(&self, address: &str) -> std::io::Result<Connection> {
         self.dialled.fetch_add(1, Ordering::Relaxed);
-        if self.dials_slowly.load(Ordering::Relaxed) {
-            tokio::time::sleep(Duration::from_millis(600)).await;
-        }
+        tokio::time::sleep(Duration::from_millis(self.dial_ms.load(Ordering::Relaxed))).await;
         Ok(delayed(ThisHost.dial(address).await?, self.delay_ms.clone()))
     }
     fn group_commit(&self, folder: &Path, sync: SyncNow) -> std::io::Result<Box<dyn GroupCommit>> {
@@ -330,13 +328,39 @@ fn a_leader_is_elected_where_a_handshake_takes_longer_than_a_vote_may() -> Outco
     let (mut lab, hosts) = watched()?;
     let leader = lab.leader()?;
     for host in &hosts {
-        host.dials_slowly.store(true, Ordering::Relaxed);
+        host.dial_ms.store(600, Ordering::Relaxed);
     }
     lab.nodes[leader].kill();
     let survivor = &lab.nodes[(leader + 1) % 3];
     lab.wait("a write is committed", |_| {
         Ok(survivor.run(|c| async move { c.txn(Txn::new().put("x", "1")).await })?.is_ok())
     })
+}
+
+#[test]
+fn a_new_leader_stays_where_a_handshake_takes_longer_than_the_election_timeout() -> Outcome {
+    let (lab, hosts) = watched()?;
+    let elect = |place: usize| {
+        let (node, id) = (&lab.nodes[place], lab.nodes[place].cluster()?.node_id());
+        lab.wait("it leads, and has committed a write", |_| {
+            node.run(move |c| async move {
+                let is_elected =
+                    c.leader() == Some(id) || c.transfer_leader(Some(id)).await.is_ok();
+                is_elected && c.txn(Txn::new().put("x", "1")).await.is_ok()
+            })
+        })
+    };
+    // Each member opens the connections for its votes.
+    for place in [1, 2, 0] {
+        elect(place)?;
+    }
+    for host in &hosts {
+        host.dial_ms.store(2700, Ordering::Relaxed);
+    }
+    let term = lab.nodes[0].cluster()?.term();
+    elect(1)?;
+    assert_eq!(lab.nodes[1].cluster()?.term(), term + 1);
+    Ok(())
 }
 
 #[test]
