@@ -1,7 +1,6 @@
 //! `Nodes.Fence`, passed to the leader, which alone knows who is dead; and what power fencing needs.
 
-use cluster::{SECRET_MAX, SecretError};
-use proto::Reason;
+use cluster::SECRET_MAX;
 use proto::v1::nodes_client::NodesClient;
 use proto::v1::{
     FenceNodeRequest, FenceNodeResponse, SecretRef, SetSecretRequest, TestFencingRequest,
@@ -72,7 +71,7 @@ pub(super) async fn set_secret(
         return Err(Status::invalid_argument(reason));
     }
     let value = zeroize::Zeroizing::new(value);
-    node.cluster().set_secret(&parsed, &value, &caller.user).await.map_err(refused)?;
+    node.cluster().set_secret(&parsed, &value, &caller.user).await.map_err(Failure::from)?;
     tracing::info!(secret = %parsed, user = %caller.user, "secret set");
     Ok(Response::new(SecretRef { name }))
 }
@@ -83,14 +82,6 @@ pub(super) async fn delete_secret(
     SecretRef { name }: SecretRef,
 ) -> Result<Response<SecretRef>, Status> {
     let parsed = super::parse_name(&name)?;
-    node.cluster().delete_secret(&parsed, &caller.user).await.map_err(refused)?;
+    node.cluster().delete_secret(&parsed, &caller.user).await.map_err(Failure::from)?;
     Ok(Response::new(SecretRef { name }))
-}
-
-fn refused(error: SecretError) -> Failure {
-    match error {
-        SecretError::Store(error) => error.into(),
-        unknown @ SecretError::Unknown(_) => Failure::new(Reason::SecretNotFound, unknown),
-        sealed @ SecretError::Sealed(..) => Failure::new(Reason::FailedPrecondition, sealed),
-    }
 }

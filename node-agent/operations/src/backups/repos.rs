@@ -170,8 +170,7 @@ async fn store_secret(
     name: &Name,
     text: &str,
 ) -> Result<(), Failure> {
-    let stored = backups.store.cluster().set_secret(name, text.as_bytes(), &caller.user).await;
-    stored.map_err(|error| Failure::new(Reason::FailedPrecondition, error))
+    Ok(backups.store.cluster().set_secret(name, text.as_bytes(), &caller.user).await?)
 }
 
 /// Deletes the secrets that `create` stored for `spec`, unless a repository uses them.

@@ -107,7 +107,7 @@ pub async fn set(
     registry.check()?;
     let json = Zeroizing::new(serde_json::to_vec(&registry).map_err(Failure::internal)?);
     let name = secret_name(&registry.host)?;
-    store.cluster().set_secret(&name, &json, &caller.user).await.map_err(unusable)?;
+    store.cluster().set_secret(&name, &json, &caller.user).await?;
     Ok(registry.describe())
 }
 
@@ -119,7 +119,7 @@ pub async fn delete(store: &Store, caller: &Caller, host: &str) -> Result<(), Fa
             Failure::new(Reason::NotFound, format!("registry `{host}` has no settings"))
                 .with_remedy("see `clusterctl container registry list`")
         }
-        other => unusable(other),
+        other => other.into(),
     })
 }
 
@@ -153,7 +153,7 @@ async fn read(store: &Store, name: &Name) -> Result<Option<Registry>, Failure> {
     match store.cluster().secret(name).await {
         Ok(json) => Ok(serde_json::from_slice(&json).ok()),
         Err(SecretError::Unknown(_)) => Ok(None),
-        Err(error) => Err(unusable(error)),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -169,13 +169,6 @@ fn parse_host(text: &str) -> Result<String, Failure> {
 fn secret_name(host: &str) -> Result<Name, Failure> {
     let name = format!("{SECRET_PREFIX}{:.32}", Digest::of(host.as_bytes()).hex());
     name.parse::<Name>().map_err(Failure::internal)
-}
-
-fn unusable(error: SecretError) -> Failure {
-    match error {
-        SecretError::Store(error) => error.into(),
-        other => Failure::new(Reason::FailedPrecondition, other),
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Conversions between a [`Failure`] and a gRPC status, and from the errors of the lowest layers.
 
-use cluster::StoreError;
+use cluster::{SecretError, StoreError};
 use proto::Reason;
 use tonic::Status;
 
@@ -30,6 +30,16 @@ impl From<StoreError> for Failure {
             other => Reason::general(Status::from(other).code()),
         };
         Self::new(reason, error)
+    }
+}
+
+impl From<SecretError> for Failure {
+    fn from(error: SecretError) -> Self {
+        match error {
+            SecretError::Store(error) => error.into(),
+            SecretError::Unknown(_) => Self::new(Reason::SecretNotFound, error),
+            SecretError::Sealed(..) => Self::new(Reason::FailedPrecondition, error),
+        }
     }
 }
 
@@ -68,6 +78,12 @@ mod tests {
             (Code::NotFound, Reason::VmNotFound)
         );
         assert_eq!(forwarded.message(), "no VM `web` in this cluster: see `clusterctl vm list`");
+    }
+
+    #[test]
+    fn a_secret_that_may_have_been_stored_says_so() {
+        let error = SecretError::Store(StoreError::UnknownOutcome { why: "cut off".into() });
+        assert_eq!(Failure::from(error).reason(), Reason::OutcomeUnknown);
     }
 
     #[test]

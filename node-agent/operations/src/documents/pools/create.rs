@@ -150,11 +150,8 @@ async fn store_secret(
         }
         Err(SecretError::Store(error)) => Err(error.into()),
         Err(SecretError::Unknown(_)) => {
-            match cluster.set_secret(&name, value, &caller.user).await {
-                Ok(()) => Ok(Some(name)),
-                Err(SecretError::Store(error)) => Err(error.into()),
-                Err(error) => Err(Failure::new(Reason::FailedPrecondition, error)),
-            }
+            cluster.set_secret(&name, value, &caller.user).await?;
+            Ok(Some(name))
         }
     }
 }
