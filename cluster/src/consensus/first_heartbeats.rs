@@ -12,8 +12,9 @@ use tonic::transport::Channel;
 use super::encoding::to_message;
 use super::wire::Forward;
 
-/// Ends the use of the shared connection if the new one stays silent.
-const OPENING_LIMIT: Duration = Duration::from_secs(5);
+/// Limited, because a leader that cannot connect cannot replicate either, and must be replaced.
+const ATTEMPTS: usize = 2;
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(4);
 
 /// The shared connection to a member, for as long as another one is being opened.
 #[derive(Debug)]
@@ -28,7 +29,12 @@ impl Interim {
         let mut opening = JoinSet::new();
         opening.spawn(async move {
             let Ok(hello) = to_message(&Forward::Hello) else { return };
-            let _ = tokio::time::timeout(OPENING_LIMIT, own.forward(hello)).await;
+            for _ in 0..ATTEMPTS {
+                let answer = tokio::time::timeout(ATTEMPT_LIMIT, own.forward(hello.clone())).await;
+                if matches!(answer, Ok(Ok(_))) {
+                    return;
+                }
+            }
         });
         Self { shared, opening }
     }

@@ -3,7 +3,7 @@
 //! Heartbeats, log entries and snapshots have a connection each, so that none waits behind another.
 //! A node that cannot be reached is an error, always: silence must never count as consent.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -56,6 +56,8 @@ pub(crate) struct Peers {
     cluster_id: String,
     addresses: Arc<Mutex<HashMap<u64, String>>>,
     shared: Mutex<HashMap<u64, Channel>>,
+    /// The members that this node has asked for a vote. No other one calls an election.
+    voters: Mutex<HashSet<u64>>,
     away: Away,
     reachability: Mutex<Reachability>,
     answered: Answered,
@@ -75,6 +77,7 @@ impl Peers {
             cluster_id,
             addresses: Arc::default(),
             shared: Mutex::default(),
+            voters: Mutex::default(),
             away: Away::default(),
             reachability: Mutex::default(),
             answered: Answered::nothing(),
@@ -137,6 +140,10 @@ impl Peers {
         if let (Some(channel), Ok(hello)) = (self.kept(node), to_message(&Forward::Hello)) {
             let _ = raft_client(channel).forward(hello).await;
         }
+    }
+
+    fn voters(&self) -> MutexGuard<'_, HashSet<u64>> {
+        self.voters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// [`Self::shared`], at the address noted last.
@@ -282,9 +289,10 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &MemberNode) -> Link {
         let link = self.new_client(target, node).await;
-        // Votes have opened one to each voter. None is made for a learner, which calls no election.
-        let shared = self.peers.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        let clients = shared.get(&target).cloned().map(raft_client).zip(link.client.clone());
+        if !self.peers.voters().contains(&target) {
+            return link;
+        }
+        let clients = self.peers.kept(target).map(raft_client).zip(link.client.clone());
         Link { interim: clients.map(|(shared, own)| Interim::new(shared, own)), ..link }
     }
 }
@@ -426,6 +434,7 @@ impl Link {
     where
         F: Future<Output = Result<tonic::Response<RaftMessage>, Status>>,
     {
+        self.peer.peers.voters().insert(self.peer.id);
         let kept = self.peer.peers.kept(self.peer.id).map(raft_client);
         self.peer
             .unary(self.client()?, request, limit, |fresh, message| async move {
