@@ -7,8 +7,8 @@ use proto::Name;
 
 use super::process::ProcessHandle;
 use super::{
-    Entry, ExitReason, Files, Live, RunningVm, StateFile, Supervisor, VmError, VmState, client,
-    rebuild, refresh, spare,
+    Entry, ExitReason, Files, Live, RunningVm, StartingProcess, StateFile, Supervisor, VmError,
+    VmState, client, rebuild, refresh, spare,
 };
 use crate::host::clock;
 
@@ -50,7 +50,7 @@ impl Supervisor {
             memory_bytes: 0,
             uid: None,
             ha: true,
-            process: None,
+            process: StartingProcess::Unadopted,
             killed_at: None,
         };
         self.vms().insert(name.clone(), reserved);
@@ -60,7 +60,10 @@ impl Supervisor {
                 tokio::time::sleep(ADOPT_AGAIN).await;
             }
             let mut vms = supervisor.vms();
-            if matches!(vms.get(&name), Some(Entry::Starting { memory_bytes: 0, .. })) {
+            if matches!(
+                vms.get(&name),
+                Some(Entry::Starting { process: StartingProcess::Unadopted, .. })
+            ) {
                 vms.remove(&name);
             }
         });
@@ -273,6 +276,8 @@ mod tests {
         assert_eq!(adopted, std::slice::from_ref(&other.state.name));
         assert!(supervisor.is_busy(&damaged.state.name), "it could be started a second time");
         assert_eq!(supervisor.ha_count(), 1, "it may be an HA VM");
+        supervisor.kill_starting_ha();
+        assert_eq!(supervisor.ha_count_for_watchdog(), 1, "only a reset can end it");
 
         // A socket without a listener proves that the process has ended.
         drop(UnixListener::bind(damaged.files.control_socket()).unwrap());

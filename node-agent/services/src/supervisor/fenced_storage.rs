@@ -4,25 +4,20 @@
 //! reach. The VM's next owner blocklists this node's clients before it opens the disks. On a
 //! replicated pool, it disconnects from this node.
 
-use super::{Entry, Exempt, Live, Supervisor};
+use super::{Entry, Exempt, Files, Live, StartingProcess, Supervisor};
 use crate::storage::LateWrites;
 
-impl Live {
-    /// False in any doubt. The launch file lists a disk before the process writes the guest's data to it.
-    fn is_killed_and_fenced_by_storage(&self) -> bool {
-        let is_killed = self.last().killed_at.is_some();
-        is_killed
-            && self.files.read_launch().is_ok_and(|launch| {
-                let images = launch.images().map(|(_, file)| file);
-                let mut written = images.filter(|file| !file.readonly).peekable();
-                // A passed-through device does DMA until the process has closed it.
-                launch.passthrough.wanted.is_empty()
-                    && written.peek().is_some()
-                    && written.all(|file| {
-                        LateWrites::of_device(&file.image, &file.path) == LateWrites::Fenced
-                    })
-            })
-    }
+/// False in any doubt. The launch file lists a disk before the process writes the guest's data to it.
+fn is_fenced_by_storage(files: &Files) -> bool {
+    files.read_launch().is_ok_and(|launch| {
+        let images = launch.images().map(|(_, file)| file);
+        let mut written = images.filter(|file| !file.readonly).peekable();
+        // A passed-through device does DMA until the process has closed it.
+        launch.passthrough.wanted.is_empty()
+            && written.peek().is_some()
+            && written
+                .all(|file| LateWrites::of_device(&file.image, &file.path) == LateWrites::Fenced)
+    })
 }
 
 impl Supervisor {
@@ -33,9 +28,14 @@ impl Supervisor {
         let may_resume = self.has_start_margin(None);
         let is_quiet = |live: &Live| !may_resume && Exempt::Quiet.covers(live.isolation_mark());
         let vms = self.vms();
-        let counted = vms.values().filter(|entry| match entry {
+        let counted = vms.iter().filter(|(name, entry)| match entry {
             Entry::Live(live) => {
-                live.is_ha() && !is_quiet(live) && !live.is_killed_and_fenced_by_storage()
+                let is_killed = live.last().killed_at.is_some();
+                live.is_ha() && !(is_quiet(live) || is_killed && is_fenced_by_storage(&live.files))
+            }
+            Entry::Starting { process: StartingProcess::Cancelled, .. } => false,
+            Entry::Starting { ha: true, killed_at: Some(_), .. } => {
+                !is_fenced_by_storage(&self.files(name))
             }
             Entry::Starting { ha, .. } => *ha,
         });

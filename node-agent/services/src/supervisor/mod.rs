@@ -416,11 +416,21 @@ enum Entry {
         memory_bytes: u64,
         uid: Option<u32>,
         ha: bool,
-        /// Once it is spawned: see [`Supervisor::kill_starting_ha`].
-        process: Option<Arc<ProcessHandle>>,
+        process: StartingProcess,
         killed_at: Option<Instant>,
     },
     Live(Arc<Live>),
+}
+
+/// How far a start has come: see [`Supervisor::kill_starting_ha`].
+#[derive(Clone)]
+enum StartingProcess {
+    NotYet,
+    /// The lease ended before there was a process. This start will not open a disk.
+    Cancelled,
+    Spawned(Arc<ProcessHandle>),
+    /// An earlier agent's process may be running.
+    Unadopted,
 }
 
 /// A running VM process.

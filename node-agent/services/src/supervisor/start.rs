@@ -22,7 +22,9 @@ use vm_process::{ExitRecord, Folder, ProcessLaunch, Startup, TapFiles, send_go};
 
 use super::process::ProcessHandle;
 use super::program::NoProgram;
-use super::{Entry, Files, Launch, Live, StateFile, Supervisor, VmError, cgroup, client};
+use super::{
+    Entry, Files, Launch, Live, StartingProcess, StateFile, Supervisor, VmError, cgroup, client,
+};
 use crate::host::clock;
 use crate::host::hardware::overcommitted;
 use crate::host::zfs_cache::ZfsCache;
@@ -128,6 +130,8 @@ impl Supervisor {
         match self.start_reserved(launch, uid, &mut attempt).await {
             Ok(started) => Ok(started),
             Err(error) => {
+                // What it waited for has probably failed with the lease, which is not the VM's fault.
+                let error = self.check_not_cancelled(&attempt.name).err().unwrap_or(error);
                 attempt.end().await;
                 Err(error)
             }
@@ -153,6 +157,7 @@ impl Supervisor {
             return Err(StartError::NoLease(name));
         }
         let mut taps = self.create_taps(&launch).await?;
+        self.check_not_cancelled(&name)?;
         for tap in &mut taps {
             tap.guest_mtu = self.guest_mtu(tap.guest_mtu);
         }
@@ -255,7 +260,10 @@ impl Supervisor {
         *spawned = Some(process);
         let second = second.map_err(VmError::io("watching", program.path()))?;
         if let Some(Entry::Starting { process, .. }) = self.vms().get_mut(name) {
-            *process = Some(Arc::new(second));
+            if matches!(process, StartingProcess::Cancelled) {
+                return Err(StartError::NoLease(name.clone()));
+            }
+            *process = StartingProcess::Spawned(Arc::new(second));
         }
         files.write_state(&state)?;
         let talk = converse(ours, taps);
@@ -298,12 +306,16 @@ impl Supervisor {
     }
 
     /// Kills the processes of HA VMs that are not ready yet, and returns those that had not been killed before. Such a
-    /// process does not watch its deadline while it allocates memory, and would get the node reset. It counts for the
-    /// watchdog until its [`Attempt`] has seen it end.
+    /// process does not watch its deadline while it allocates memory, and would get the node reset. So would a start that
+    /// still waits for its network or its devices, which is cancelled.
     pub(super) fn kill_starting_ha(&self) -> Vec<Name> {
         let mut killed = Vec::new();
         for (name, entry) in self.vms().iter_mut() {
-            if let Entry::Starting { ha: true, process: Some(process), killed_at, .. } = entry
+            let Entry::Starting { ha: true, process, killed_at, .. } = entry else { continue };
+            if matches!(process, StartingProcess::NotYet) {
+                *process = StartingProcess::Cancelled;
+                killed.push(name.clone());
+            } else if let StartingProcess::Spawned(process) = process
                 && killed_at.is_none()
                 && process.signal(Signal::SIGKILL).is_ok()
             {
@@ -312,6 +324,15 @@ impl Supervisor {
             }
         }
         killed
+    }
+
+    fn check_not_cancelled(&self, name: &Name) -> Result<(), StartError> {
+        match self.vms().get(name) {
+            Some(Entry::Starting { process: StartingProcess::Cancelled, .. }) => {
+                Err(StartError::NoLease(name.clone()))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn is_start_killed(&self, name: &Name) -> bool {
@@ -404,13 +425,18 @@ impl Supervisor {
     }
 
     /// Takes the name, a user id and the memory, or says why not.
-    fn reserve(&self, launch: &Launch) -> Result<Option<u32>, StartError> {
+    pub(super) fn reserve(&self, launch: &Launch) -> Result<Option<u32>, StartError> {
         let memory_bytes = self.ordinary_bytes(launch);
         let mut vms = self.vms();
         self.check_room_beside(&vms, launch)?;
         let uid = self.free_uid(&vms, launch.vm_id);
-        let entry =
-            Entry::Starting { memory_bytes, uid, ha: launch.ha, process: None, killed_at: None };
+        let entry = Entry::Starting {
+            memory_bytes,
+            uid,
+            ha: launch.ha,
+            process: StartingProcess::NotYet,
+            killed_at: None,
+        };
         vms.insert(launch.name.clone(), entry);
         Ok(uid)
     }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use proto::{BootSpec, ByteSize, CpuModel, Generation, HaSpec, Name, VmId, VmSpec, vm_needs_bytes};
+use vm_process::{DiskFile, Folder, ProcessLaunch};
 
 use super::process::ProcessHandle;
 use super::{BootFiles, Files, Launch, StartError, Stop, Supervisor, SupervisorConfig};
@@ -150,6 +151,48 @@ async fn the_end_of_the_lease_kills_an_ha_vm_that_is_still_starting() {
     assert!(!spared.has_ended());
     without_ha.abort();
     tokio::time::timeout(LIMIT, supervisor.stop(&plain, Stop::Kill)).await.unwrap().unwrap();
+}
+
+/// On one thread, so that the start does not see its process end: like one that hangs in its storage.
+#[tokio::test]
+async fn a_killed_start_needs_a_reset_only_if_its_storage_does_not_fence_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let supervisor = supervisor(folder.path(), LIMIT);
+    let web: Name = "web".parse().unwrap();
+    for (path, counted) in [("/dev/drbd1000", 0), ("/dev/rbd0", 0), ("/srv/nfs/a", 1)] {
+        let (starter, mut launch) = (supervisor.clone(), launch(&web, true));
+        launch.disks = vec![DiskFile { path: path.into(), readonly: false, image: "p/a".into() }];
+        let start = tokio::spawn(async move { starter.start(launch).await });
+        process(&supervisor.files(&web)).await;
+        assert_eq!(supervisor.ha_count_for_watchdog(), 1, "{path}");
+        supervisor.kill_starting_ha();
+        assert_eq!(
+            (supervisor.ha_count(), supervisor.ha_count_for_watchdog()),
+            (1, counted),
+            "{path}"
+        );
+        assert!(matches!(start.await.unwrap(), Err(StartError::NoLease(_))));
+    }
+}
+
+#[tokio::test]
+async fn the_end_of_the_lease_cancels_a_start_that_has_no_process_yet() {
+    let directory = tempfile::tempdir().unwrap();
+    let supervisor = supervisor(directory.path(), LIMIT);
+    let web: Name = "web".parse().unwrap();
+    let (files, launch) = (supervisor.files(&web), launch(&web, true));
+    supervisor.reserve(&launch).unwrap();
+    assert_eq!(supervisor.ha_count_for_watchdog(), 1);
+    assert_eq!(supervisor.kill_starting_ha(), [web]);
+    assert_eq!((supervisor.ha_count(), supervisor.ha_count_for_watchdog()), (1, 0));
+
+    files.prepare().unwrap();
+    let launch = ProcessLaunch { launch, folder: Folder::clone(&files), uid: None, cgroup: None };
+    let mut spawned = None;
+    let started = supervisor.spawn(&files, &launch, Vec::new(), &mut spawned).await;
+    spawned.unwrap().signal(nix::sys::signal::Signal::SIGKILL).unwrap();
+    assert!(matches!(started, Err(StartError::NoLease(_))));
+    assert!(!files.state().exists(), "the process is told to go on after this file is written");
 }
 
 #[tokio::test]
