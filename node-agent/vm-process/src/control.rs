@@ -40,7 +40,7 @@ use super::announce::Announcer;
 use super::backup::{Backup, VersionFiles};
 use super::crash::CrashWatch;
 use super::data_ranges::DataRanges;
-use super::deadline::Binding;
+use super::deadline::{Alarm, Binding};
 use super::disk_move::DiskMoves;
 use super::disks::Disks;
 use super::exit::ExitRecord;
@@ -123,6 +123,7 @@ pub(super) struct Parts {
     pub(super) ha: bool,
     pub(super) machine: Arc<Machine>,
     pub(super) gate: WriteGate,
+    pub(super) alarm: Arc<Alarm>,
     pub(super) pagemap: Option<Arc<Pagemap>>,
     pub(super) faults: Option<Arc<Userfault>>,
     pub(super) announcer: Announcer,
@@ -150,7 +151,7 @@ impl Control {
             writer: parts.writer,
             machine: parts.machine,
             gate: parts.gate,
-            binding: Binding::new(parts.ha),
+            binding: Binding::new(parts.ha, parts.alarm),
             identity: Mutex::default(),
             pagemap: parts.pagemap,
             faults: parts.faults,

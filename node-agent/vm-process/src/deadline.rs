@@ -2,12 +2,13 @@
 //!
 //! Invariant: a deadline that has passed is not renewed any more, nor lifted, whatever comes late.
 
+mod alarm;
+
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, TryLockError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, TryLockError};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use proto_internal::v1::BindDeadlineRequest;
@@ -15,10 +16,11 @@ use tonic::Status;
 use vmm_core::gate::{NO_DEADLINE, WriteGate, boottime_ns};
 use vmm_core::threads::{self, Kind};
 
+pub(super) use self::alarm::Alarm;
 use super::control::{Control, internal};
 
-/// `poll` counts on a clock that stands still while the machine sleeps: look at least this often.
-const LOOK_AT_LEAST: Duration = Duration::from_millis(250);
+/// How often the clock is read if the alarm cannot be set.
+const FALLBACK_MS: u16 = 50;
 /// The fewest renewals that fill the socket's queue: the kernel's default for `net.unix.max_dgram_qlen`.
 const QUEUE_MIN: usize = 10;
 /// How long a process whose queue has overflowed waits for the next renewal.
@@ -37,11 +39,12 @@ pub(super) struct Binding {
     sequence: Mutex<u64>,
     /// HA looks after the VM.
     ha: AtomicBool,
+    alarm: Arc<Alarm>,
 }
 
 impl Binding {
-    pub(super) fn new(ha: bool) -> Self {
-        Self { sequence: Mutex::default(), ha: AtomicBool::new(ha) }
+    pub(super) fn new(ha: bool, alarm: Arc<Alarm>) -> Self {
+        Self { sequence: Mutex::default(), ha: AtomicBool::new(ha), alarm }
     }
 
     pub(super) fn is_ha(&self) -> bool {
@@ -89,7 +92,10 @@ impl Binding {
         }
         *last = word.sequence;
         self.ha.store(word.ha, Ordering::Release);
-        if deadline_ns.is_none_or(|at| gate.renew(at)) { Ok(()) } else { Err(late()) }
+        if !deadline_ns.is_none_or(|at| gate.renew(at)) {
+            return Err(late());
+        }
+        self.alarm.follow(gate).map_err(|error| internal(&error))
     }
 }
 
@@ -120,6 +126,7 @@ impl Control {
 pub(super) fn watch(
     gate: WriteGate,
     socket: UnixDatagram,
+    alarm: Arc<Alarm>,
     mut expired: impl FnMut() -> bool + Send + 'static,
 ) -> io::Result<()> {
     socket.set_nonblocking(true)?;
@@ -128,9 +135,9 @@ pub(super) fn watch(
         let _ = poll(&mut polled, PollTimeout::from(RENEWAL_LIMIT_MS));
     });
     threads::spawn(Kind::Helper, "deadline", move || {
-        wait_for_expiry(&gate, &socket);
+        wait_for_expiry(&gate, &socket, &alarm);
         while expired() {
-            wait_for_expiry(&gate, &socket);
+            wait_for_expiry(&gate, &socket, &alarm);
         }
     })?;
     Ok(())
@@ -156,20 +163,14 @@ fn take_queued(gate: &WriteGate, socket: &UnixDatagram) -> usize {
     count
 }
 
-fn wait_for_expiry(gate: &WriteGate, socket: &UnixDatagram) {
-    loop {
-        let left = match gate.deadline_ns() {
-            Some(deadline) => match deadline.checked_sub(boottime_ns()).filter(|left| *left > 0) {
-                Some(left) => Duration::from_nanos(left).min(LOOK_AT_LEAST),
-                None => return,
-            },
-            None => LOOK_AT_LEAST,
-        };
-        // Rounded up, or the last millisecond would be spent spinning.
-        let millis = u16::try_from(left.as_millis().saturating_add(1)).unwrap_or(u16::MAX);
-        let mut polled = [PollFd::new(socket.as_fd(), PollFlags::POLLIN)];
+fn wait_for_expiry(gate: &WriteGate, socket: &UnixDatagram, alarm: &Alarm) {
+    while gate.deadline_ns().is_none_or(|at| boottime_ns() < at) {
+        let limit = alarm.follow(gate).err().map(|_| FALLBACK_MS);
+        let mut polled =
+            [socket.as_fd(), alarm.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+        let polled = if limit.is_none() { &mut polled[..] } else { &mut polled[..1] };
         // An error (a signal, say) only means to look again.
-        let _ = poll(&mut polled, PollTimeout::from(millis));
+        let _ = poll(polled, PollTimeout::from(limit));
         while let Some(deadline_ns) = receive(socket) {
             renew(gate, deadline_ns);
         }
@@ -187,14 +188,56 @@ fn receive(socket: &UnixDatagram) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
+    use std::time::Duration;
 
     use super::*;
 
     const MS: u64 = 1_000_000;
 
+    fn alarm() -> Arc<Alarm> {
+        Arc::new(Alarm::new().unwrap())
+    }
+
+    #[test]
+    fn a_first_or_earlier_deadline_wakes_the_thread_without_a_renewal() {
+        for before_ns in [NO_DEADLINE, boottime_ns() + 3_600_000 * MS] {
+            let (gate, binding) = (WriteGate::new(before_ns), Binding::new(true, alarm()));
+            let (socket, _agent) = UnixDatagram::pair().unwrap();
+            let (expired, expiry) = mpsc::channel();
+            watch(gate.clone(), socket, Arc::clone(&binding.alarm), move || {
+                expired.send(boottime_ns()).unwrap();
+                false
+            })
+            .unwrap();
+            assert!(expiry.recv_timeout(Duration::from_millis(100)).is_err());
+            let deadline_ns = boottime_ns() + 2_000 * MS;
+            let word =
+                BindDeadlineRequest { sequence: 1, deadline_ns: Some(deadline_ns), ha: true };
+            binding.set(&gate, &word, |_| Ok(())).unwrap();
+            assert!(expiry.recv_timeout(Duration::from_secs(30)).unwrap() >= deadline_ns);
+        }
+    }
+
+    #[test]
+    fn the_deadline_of_a_resumed_guest_expires_too() {
+        let gate = WriteGate::new(1);
+        let (socket, _agent) = UnixDatagram::pair().unwrap();
+        let (expired, expiries) = mpsc::channel();
+        let (resumed, mut is_first) = (gate.clone(), true);
+        watch(gate, socket, alarm(), move || {
+            expired.send(boottime_ns()).unwrap();
+            std::mem::take(&mut is_first) && resumed.renew(boottime_ns() + 50 * MS)
+        })
+        .unwrap();
+        let next = || expiries.recv_timeout(Duration::from_secs(30)).unwrap();
+        let first_ns = next();
+        assert!(next() >= first_ns + 50 * MS);
+    }
+
     #[test]
     fn a_lifted_deadline_binds_again_only_by_a_later_word() {
-        let (gate, binding) = (WriteGate::new(boottime_ns() + 60_000 * MS), Binding::new(true));
+        let (gate, binding) =
+            (WriteGate::new(boottime_ns() + 60_000 * MS), Binding::new(true, alarm()));
         let set = |sequence, deadline_ns| {
             let word = BindDeadlineRequest { sequence, deadline_ns: Some(deadline_ns), ha: true };
             binding.set(&gate, &word, |_| unreachable!("HA looks after it all along")).is_ok()
@@ -217,7 +260,7 @@ mod tests {
 
     #[test]
     fn ha_looks_after_a_vm_once_its_disks_are_written_through() {
-        let (gate, binding) = (WriteGate::default(), Binding::new(false));
+        let (gate, binding) = (WriteGate::default(), Binding::new(false, alarm()));
         let bound = boottime_ns() + 60_000 * MS;
         let set = |sequence, ha, deadline_ns, ready: Result<(), Status>| {
             let word = BindDeadlineRequest { sequence, deadline_ns, ha };
@@ -241,7 +284,7 @@ mod tests {
 
     #[test]
     fn nobody_waits_for_a_word_that_a_disk_holds_up() {
-        let (gate, binding) = (WriteGate::default(), Binding::new(false));
+        let (gate, binding) = (WriteGate::default(), Binding::new(false, alarm()));
         let word = |sequence| BindDeadlineRequest { sequence, deadline_ns: None, ha: true };
         let taken = binding.set(&gate, &word(1), |_| {
             let again = binding.set(&gate, &word(2), |_| unreachable!("the first is under way"));
@@ -278,7 +321,7 @@ mod tests {
         let begin = boottime_ns();
         let gate = WriteGate::new(begin + 100 * MS);
         let (expired, expiry) = mpsc::channel();
-        watch(gate.clone(), socket, move || {
+        watch(gate.clone(), socket, alarm(), move || {
             expired.send(boottime_ns()).unwrap();
             false
         })

@@ -206,6 +206,7 @@ fn run(process: &ProcessLaunch, opened: Opened) -> Result<Started, BoxError> {
     } = opened;
     // Only threads that begin in the jail have all of its walls.
     machine.start_threads()?;
+    let alarm = Arc::new(deadline::Alarm::new()?);
     let control = Arc::new(Control::new(Parts {
         name: launch.name.clone(),
         vm_id: launch.vm_id,
@@ -214,6 +215,7 @@ fn run(process: &ProcessLaunch, opened: Opened) -> Result<Started, BoxError> {
         ha: launch.ha,
         machine,
         gate: gate.clone(),
+        alarm: Arc::clone(&alarm),
         pagemap,
         faults,
         announcer,
@@ -229,7 +231,7 @@ fn run(process: &ProcessLaunch, opened: Opened) -> Result<Started, BoxError> {
         heard_before: launch.incoming.as_ref().and_then(|incoming| incoming.heard),
     }));
     let bound = Arc::clone(&control);
-    deadline::watch(gate, opened.deadlines, move || {
+    deadline::watch(gate, opened.deadlines, alarm, move || {
         bound.handle_deadline();
         true
     })?;
