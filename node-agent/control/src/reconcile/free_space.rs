@@ -2,17 +2,17 @@
 //! of a shortage, and collects the warnings that heartbeats carry to the leader.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cluster::{Consistency, Reserve};
 use proto::documents::{PoolSpec, StorageDocument};
 use proto::record::PoolKind;
 use proto::{Name, keys};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+use super::polling::repeat;
 use super::store_changes::StoreChanges;
 use crate::health::pool_space::PoolSpace;
 use crate::host::telemetry::LastFailure;
@@ -34,48 +34,54 @@ pub async fn follow(node: Arc<Node>) {
     tokio::join!(keep_reserve(&node), publish_shortages(&node), watch_pools(&node));
 }
 
-async fn keep_reserve(node: &Node) {
+async fn keep_reserve(node: &Arc<Node>) {
     let (mut refilled, mut failure) = (Instant::now(), LastFailure::default());
-    loop {
-        let reserve = Reserve::of(&node.config.data_dir);
+    let reserve = Reserve::of(&node.config.data_dir);
+    // Weak, because a pass hangs with the disk.
+    let pass = move |node: &mut Weak<Node>| {
         let refill = refilled.elapsed() >= REFILL_EVERY;
         if refill {
             refilled = Instant::now();
         }
-        let pass = spawn_blocking(move || {
-            let done =
-                reserve.release().and_then(|()| if refill { reserve.refill() } else { Ok(()) });
-            (done, reserve.is_disk_full())
-        });
-        let Ok((done, is_full)) = pass.await else { return };
+        let done = reserve.release().and_then(|()| if refill { reserve.refill() } else { Ok(()) });
+        let is_full = reserve.is_disk_full();
         if let Err(error) = done
             && failure.note(&error)
         {
             tracing::warn!("cannot resize the store's reserve of disk space: {error}");
         }
+        let Some(node) = node.upgrade() else { return false };
         match (node.health.disk_full.swap(is_full, Ordering::Relaxed), is_full) {
             (false, true) => tracing::error!("the data directory's file system is full"),
             (true, false) => tracing::info!("the data directory's file system has room again"),
             _ => {}
         }
-        sleep(POLL_EVERY).await;
-    }
+        true
+    };
+    repeat(Arc::downgrade(node), POLL_EVERY, pass).await;
 }
 
 async fn publish_shortages(node: &Node) {
-    let mut changes = StoreChanges::of(node.cluster(), &[keys::STORAGE_DOCUMENT]);
+    let watch = || StoreChanges::of(node.cluster(), &[keys::STORAGE_DOCUMENT]);
+    let mut changes = watch();
     loop {
         let pools = node.store.open_pools(Consistency::Stale).await.unwrap_or_default();
         let pools: Vec<_> =
             pools.blocks().filter(|it| it.spec.kind == PoolKind::Replicated).collect();
-        let pause = if pools.is_empty() { MEASURE_EVERY } else { POLL_EVERY };
-        for pool in pools {
-            let publish = move || link::publish_shortage(&pool, space::own_shortage(&pool));
-            if let Ok(Err(error)) = spawn_blocking(publish).await {
-                tracing::debug!("the state of the pool's space is not published: {error}");
-            }
+        if pools.is_empty() {
+            changes.wait(Some(MEASURE_EVERY)).await;
+            continue;
         }
-        changes.wait(Some(pause)).await;
+        let pass = move |changes: &mut StoreChanges| {
+            for pool in &pools {
+                if let Err(error) = link::publish_shortage(pool, space::own_shortage(pool)) {
+                    tracing::debug!("the state of the pool's space is not published: {error}");
+                }
+            }
+            !changes.take()
+        };
+        changes = repeat(changes, POLL_EVERY, pass).await.unwrap_or_else(watch);
+        sleep(POLL_EVERY).await;
     }
 }
 

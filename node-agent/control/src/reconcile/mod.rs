@@ -26,6 +26,7 @@ pub mod migrated_disks;
 pub mod networks;
 pub mod nfs;
 pub mod pending;
+mod polling;
 pub mod pool_files;
 pub mod readiness;
 pub mod replication;

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use cluster::Consistency;
 use proto::keys;
 use proto::record::PoolKind;
-use tokio::task::spawn_blocking;
 
+use super::polling::repeat;
 use super::store_changes::StoreChanges;
 use crate::node::Node;
 use crate::storage::block::Context;
@@ -20,29 +20,33 @@ const SHUTDOWN_LIMIT: Duration = Duration::from_secs(15);
 
 /// Runs for the agent's life. Without a replicated pool it only waits for one.
 pub async fn follow(node: Arc<Node>) {
-    let mut changes = StoreChanges::of(node.cluster(), &[keys::STORAGE_DOCUMENT, keys::VOLUMES]);
-    let mut dispatcher = Dispatcher::default();
-    let mut read_at: Option<Instant> = None;
+    let watch = || StoreChanges::of(node.cluster(), &[keys::STORAGE_DOCUMENT, keys::VOLUMES]);
+    let (mut dispatcher, mut changes) = (Dispatcher::default(), watch());
     loop {
-        let mut pools = None;
-        if changes.take() || read_at.is_none_or(|at| at.elapsed() >= READ_EVERY) {
-            pools = replicated_pools(&node).await;
-            read_at = pools.is_some().then(Instant::now);
-        }
+        let mut pools = replicated_pools(&node).await;
         if dispatcher.is_empty() && pools.as_ref().is_some_and(Vec::is_empty) {
             changes.wait(None).await;
-            read_at = None;
             continue;
         }
-        let pass = move || {
-            if let Some(pools) = pools {
+        let (read_at, mut has_run) = (pools.is_some().then(Instant::now), false);
+        let pass = move |(dispatcher, changes): &mut (Dispatcher, StoreChanges)| {
+            if has_run && (changes.take() || read_at.is_none_or(|at| at.elapsed() >= READ_EVERY)) {
+                return false;
+            }
+            if let Some(pools) = pools.take() {
                 dispatcher.update(pools);
             }
             dispatcher.poll();
-            dispatcher
+            has_run = true;
+            true
         };
-        dispatcher = spawn_blocking(pass).await.unwrap_or_default();
-        tokio::time::sleep(POLL_EVERY).await;
+        (dispatcher, changes) = match repeat((dispatcher, changes), POLL_EVERY, pass).await {
+            Some(state) => state,
+            None => {
+                tokio::time::sleep(POLL_EVERY).await;
+                (Dispatcher::default(), watch())
+            }
+        };
     }
 }
 

@@ -26,7 +26,7 @@ use crate::store::events::stamped;
 use crate::supervisor::{RunningVm, WrittenDisks};
 
 const EVERY: Duration = Duration::from_millis(500);
-/// An unchanged request is repeated: a disk may have been opened again under the same path.
+/// An unchanged request that names a disk is repeated: the disk may have been opened again under the same path.
 const REPEAT: Duration = Duration::from_secs(5);
 /// Events of one VM that can wait for the store.
 const EVENTS: usize = 8;
@@ -71,8 +71,10 @@ async fn follow_vm(
         supervisor.update_written_disks(&vm, &mut disks);
         let round = Arc::clone(&rounds.borrow());
         let Ok(request) = describe(&node, &round, &disks.files).await else { continue };
-        let is_known =
-            told.as_ref().is_some_and(|(it, at)| *it == request && at.elapsed() < REPEAT);
+        let declares = !(request.thin_paths.is_empty() && request.sparse_paths.is_empty());
+        let is_known = told
+            .as_ref()
+            .is_some_and(|(it, at)| *it == request && (!declares || at.elapsed() < REPEAT));
         if was_paused || !request.shortage.is_empty() || !is_known {
             let result = supervisor.set_storage(&vm, &request, node.cluster().level()).await;
             told = result.is_ok().then(|| (request, Instant::now()));
