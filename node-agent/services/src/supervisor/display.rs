@@ -24,16 +24,8 @@ fn client_of(live: &Live) -> VmDisplayClient<Channel> {
 }
 
 impl Supervisor {
-    /// Starts an RFB session, and returns the server's bytes.
-    pub async fn connect_display(
-        &self,
-        name: &Name,
-        input: impl Stream<Item = Vec<u8>> + Send + 'static,
-    ) -> Result<BoxStream<'static, Result<Vec<u8>, VmError>>, VmError> {
-        self.connect_display_with_layout(name, "us", input).await
-    }
-
-    /// [`Self::connect_display`] with the VMM's name of the layout for the viewer's clipboard.
+    /// Starts an RFB session, and returns the server's bytes. `layout` is the VMM's name of the keyboard layout for the
+    /// viewer's clipboard.
     pub async fn connect_display_with_layout(
         &self,
         name: &Name,

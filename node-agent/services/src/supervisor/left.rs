@@ -70,12 +70,7 @@ impl LeftRunning {
         })
     }
 
-    /// Kills them all and says which were told. They are gone when [`Self::alive`] says so.
-    pub fn kill(&self) -> Vec<Name> {
-        self.kill_except(Exempt::Nothing)
-    }
-
-    /// The same for those that are not exempt.
+    /// Kills those that are not exempt, and returns their names. They are gone when [`Self::alive`] says so.
     pub fn kill_except(&self, exempt: Exempt) -> Vec<Name> {
         let told = self.except(exempt).filter(|(name, process, _)| {
             let told = process.signal(Signal::SIGKILL);

@@ -13,16 +13,6 @@ use crate::host::clock::unix_ms;
 use crate::host::telemetry::LastFailure;
 
 impl Realms {
-    /// [`Realms::login_from`] an unknown address.
-    pub async fn login(
-        &self,
-        realm: &Name,
-        name: &str,
-        password: &str,
-    ) -> Result<Member, RealmError> {
-        self.login_from(realm, name, password, None).await
-    }
-
     /// Checks a password with the realm's directory, or with PAM.
     pub async fn login_from(
         &self,
