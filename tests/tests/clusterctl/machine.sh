@@ -2,6 +2,7 @@
 # machine has for itself, and becomes its agent. Descriptor 3 is the switch's network namespace.
 #   machine.sh NUMBER FOLDER AGENT ARGUMENT...
 # With SMALL_DISK, the agent's data are in a file system of that size, which ends with the machine.
+# With NO_RESERVE too, a directory takes the name of the store's reserve, so that the agent cannot allocate it.
 # LOOP_DISK is the same with ext4, which can be frozen.
 # FOLDER/resolv.conf, if there is one, replaces /etc/resolv.conf.
 # MEMINFO names a file that replaces /proc/meminfo. With CGROUPS, VMs get cgroups in the host's hierarchy.
@@ -30,6 +31,7 @@ rm -rf "$folder/run"
 if [ -n "${SMALL_DISK:-}" ]; then
     mkdir -p "$folder/data"
     mount -t tmpfs -o "size=$SMALL_DISK,mode=700" tmpfs "$folder/data"
+    [ -z "${NO_RESERVE:-}" ] || mkdir "$folder/data/reserve"
 elif [ -n "${LOOP_DISK:-}" ]; then
     mkdir -p "$folder/data"
     truncate -s "$LOOP_DISK" "$folder/disk"

@@ -37,6 +37,11 @@ impl Machines {
         Self::with_disks(&[("SMALL_DISK", "512m")])
     }
 
+    /// The same with stores that have no reserve, so that a disk is full as soon as the test says so.
+    pub(crate) fn without_reserves() -> Option<Self> {
+        Self::with_disks(&[("SMALL_DISK", "512m"), ("NO_RESERVE", "1")])
+    }
+
     /// The same with agents that restart when they are killed, while their VMs keep running.
     pub(crate) fn with_restarting_agents() -> Option<Self> {
         Self::with_disks(&[("RESTART_AGENT", "1")])
@@ -198,19 +203,8 @@ impl Machines {
         format!("/proc/{}/root{}", self.node(node).pid(), path.display()).into()
     }
 
-    /// Leaves so much room on its small disk, MiB, with the store's reserve used up.
-    pub(crate) fn leave_room(&self, node: &str, mib: u64) {
-        let reserve = self.path_on(node, &self.node(node).path("data/reserve"));
-        // The agent may refill the reserve between the two steps.
-        wait("the reserve is gone", || {
-            drop(fs::remove_file(&reserve));
-            self.leave_free(node, mib);
-            !reserve.exists()
-        });
-    }
-
     /// Resizes its small disk so that so much is free, MiB.
-    fn leave_free(&self, node: &str, mib: u64) {
+    pub(crate) fn leave_room(&self, node: &str, mib: u64) {
         let (data, pid) = (self.node(node).path("data"), self.node(node).pid());
         let disk = statvfs(&self.path_on(node, &data)).unwrap();
         let bytes = (disk.blocks() - disk.blocks_free()) * disk.fragment_size() + (mib << 20);

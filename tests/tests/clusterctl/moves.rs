@@ -136,7 +136,7 @@ fn a_move_that_no_majority_can_commit_leaves_the_vm_where_it_is() {
 
 #[test]
 fn a_move_that_no_disk_has_room_to_commit_leaves_the_vm_where_it_is() {
-    let Some(machines) = Machines::with_small_disks() else { return };
+    let Some(machines) = Machines::without_reserves() else { return };
     let mut machines = start_web(machines, QUIET, HA);
     let before = machines.processes("web");
     // Less than members keep free, more than they need to stay in touch.

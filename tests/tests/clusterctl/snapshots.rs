@@ -94,7 +94,7 @@ fn a_snapshot_that_could_not_follow_is_kept_and_fetched_by_its_restore() {
 
 #[test]
 fn a_deletion_on_a_full_node_frees_the_data_and_says_what_remains() {
-    let Some(machines) = Machines::with_small_disks() else { return };
+    let Some(machines) = Machines::without_reserves() else { return };
     with_snapshot(&machines, "");
     // With room on two nodes, the cluster would still commit.
     let leave_room = |mib| ["n1", "n2", "n3"].map(|node| machines.leave_room(node, mib));
