@@ -109,6 +109,9 @@ async fn a_guest_is_paused_before_it_fills_the_file_system_of_the_store() {
     let ballast = std::fs::File::create(dir.join("ballast")).unwrap();
     nix::fcntl::posix_fallocate(&ballast, 0, 768 << 20).unwrap();
     let (rig, disk) = (writing_to(dir, &pool, "raw").await, pool.join("web"));
+    // The agent allocates its reserve after a few seconds. That must not overlap with a shrink.
+    let reserve = rig.config.data_dir.join("reserve");
+    wait_for("the reserve", || reserve.metadata().ok().filter(|it| it.len() > 0)).await;
     root.leave_free(96 << 20);
     assert!(after_event(&rig, "paused: pool `small` is full").await.paused);
     let written = guest::progress(&disk);
