@@ -1,6 +1,6 @@
 """The verdicts of the suite, as pure functions. Each returns what is wrong as a list of sentences.
 
-Times are the host's, in seconds since 1970.
+Times are those of clock.py, in seconds since 1970.
 """
 
 import struct
@@ -77,7 +77,7 @@ def second_writers(acks):
 
 
 def instant_range(at, clock_steps):
-    """The host's times that a node's time can stand for. A clock step is (start, end, seconds ahead)."""
+    """The true times that a node's time can stand for. A clock step is (start, end, seconds ahead)."""
     times = [at] + [at - ahead for start, end, ahead in clock_steps
                     if start - CLOCK_SLACK_S <= at - ahead <= end + CLOCK_SLACK_S]
     return min(times) - CLOCK_SLACK_S, max(times) + CLOCK_SLACK_S

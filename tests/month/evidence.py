@@ -6,6 +6,7 @@ import time
 from base64 import b64decode
 
 import checks
+import clock
 from checks import MIB, SECTOR, Stall, Usage
 from cluster import PASSWORD
 from lab import NODES
@@ -86,7 +87,7 @@ class Evidence:
         for backup in reversed(self._backups()):
             if backup["id"] not in self.known:
                 self.known.add(backup["id"])
-                subject, began = f"backup {backup['id'][:8]} of {backup['vm']}", time.time()
+                subject, began = f"backup {backup['id'][:8]} of {backup['vm']}", clock.now()
                 try:
                     self.lab.report(subject, self._restore(backup))
                 except Failure as failure:
@@ -94,7 +95,7 @@ class Evidence:
                     self.lab.report(subject, [f"{failure}" if is_listed else "was pruned before it could be restored"])
                 self.lab.delete("restored")
                 self.restored.append(backup)
-                self.lab.say(f"  restored {subject} ({time.time() - began:.0f} s)")
+                self.lab.say(f"  restored {subject} ({clock.now() - began:.0f} s)")
 
     def _restore(self, backup):
         [guest] = [guest for guest in self.month.guests if guest.name == backup["vm"]]
@@ -116,7 +117,7 @@ class Evidence:
 
     def schedules(self, job_minutes):
         """Runs the job once more, and checks that both schedules have worked and kept to their retention."""
-        lab, minutes = self.lab, (time.time() - self.month.job_created) / 60
+        lab, minutes = self.lab, (clock.now() - self.month.job_created) / 60
         self.backups()
         scheduled = {backup["vm"] for backup in self.restored}
         self.month.tenants.run_job()
@@ -124,7 +125,7 @@ class Evidence:
         listed = self._backups()
         for guest in self.month.guests:
             snapshots = [it for it in lab.get(f"/vms/{guest.name}/snapshots")["snapshots"] if it["scheduled"]]
-            is_recent = any(it["taken_unix_ms"] / 1000 > time.time() - 180 * SNAPSHOT_MINUTES for it in snapshots)
+            is_recent = any(it["taken_unix_ms"] / 1000 > clock.now() - 180 * SNAPSHOT_MINUTES for it in snapshots)
             backups = sum(backup["vm"] == guest.name for backup in listed
                           if backup["vm_uuid"] == lab.get(f"/vms/{guest.name}")["id"])
             lab.report(guest.name, [problem for problem, holds in [
@@ -146,9 +147,9 @@ class Evidence:
         for end in sorted(set(ends) - set(self.judged), key=lambda end: end.at):
             cause = checks.explain(end, ends, self.month.faults, self.monitor.stalls, self.lab.lease_s)
             self.judged[end] = cause
-            subject = f"{f'restart of {end.guest} on' if end.guest else 'reset of'} {end.node} at {clock(end.at)}"
+            subject = f"{f'restart of {end.guest} on' if end.guest else 'reset of'} {end.node} at {clock.text(end.at)}"
             events = self.lab.get("/ha/events", subject=end.guest or end.node, limit=8)["events"]
-            said = "".join(f"\n    {clock(it['at_ms'] / 1000)} {it['event']}" for it in events)
+            said = "".join(f"\n    {clock.text(it['at_ms'] / 1000)} {it['event']}" for it in events)
             if cause:
                 self.lab.say(f"  {subject}: {describe(cause)}{said if isinstance(cause, Stall) else ''}")
             else:
@@ -156,7 +157,7 @@ class Evidence:
 
     def stalls(self):
         for node in NODES:
-            share = checks.stalled_seconds(self.monitor.stalls, node) / (time.time() - self.monitor.began)
+            share = checks.stalled_seconds(self.monitor.stalls, node) / (clock.now() - self.monitor.began)
             excused = sum(isinstance(cause, Stall) and cause.node == node for cause in self.judged.values())
             self.lab.say(f"  {node} was stalled for {share:.1%} of the run, which explains {excused} ended boots")
             if excused and share > checks.STALLED_SHARE:
@@ -176,24 +177,20 @@ class Evidence:
         left = [f"the key {key}" for key in sorted(lab.keys()) if not key.startswith(BACKUP_KEYS)
                 and key.startswith((*VM_KEYS, "status/volumes/", "status/operations/", "status/backup-runs/"))]
         locks = lab.get("/keys", prefix=checks.IMAGE_LOCKS)["kvs"]
-        left += checks.held_locks({kv["key"]: json.loads(b64decode(kv["value"])) for kv in locks}, time.time())
+        left += checks.held_locks({kv["key"]: json.loads(b64decode(kv["value"])) for kv in locks}, clock.now())
         left += [f"the task {it}" for it in lab.get("/tasks")["tasks"] if it["state"] == "running"]
         left += [f"{node}: {line}" for node in NODES for line in lab.sh(node, LEFTOVERS).splitlines()]
         return left + lab.sh("nfs", "find /srv/nfs -type f ! -name .holdfast-pool").splitlines()
 
     def leftovers(self):
         """Call it when all VMs are deleted. The model has searched its own pools."""
-        end = time.monotonic() + CLEANUP
-        while (left := self._leftovers()) and time.monotonic() < end:
+        end = clock.now() + CLEANUP
+        while (left := self._leftovers()) and clock.now() < end:
             time.sleep(15)
         self.lab.report("left over", ["\n    ".join(left)] if left else [])
 
 
-def clock(at):
-    return time.strftime("%T", time.gmtime(at))
-
-
 def describe(cause):
     if isinstance(cause, Stall):
-        return f"a stall of {cause.end - cause.start:.1f} s at {clock(cause.start)}: {cause.how}"
-    return cause.name if isinstance(cause, checks.Fault) else f"the node's reset at {clock(cause.at)}"
+        return f"a stall of {cause.end - cause.start:.1f} s at {clock.text(cause.start)}: {cause.how}"
+    return cause.name if isinstance(cause, checks.Fault) else f"the node's reset at {clock.text(cause.at)}"

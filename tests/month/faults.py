@@ -6,6 +6,7 @@ import subprocess
 import threading
 import time
 
+import clock
 from checks import MIB, Fault
 from lab import LONG, NODES, wait
 from machines import AGENT, FILLER, REBOOT_REQUIRED, RECOVERY
@@ -27,8 +28,8 @@ class Strike:
     def begin(self, text, resets=(), restarts=()):
         """Waits for an operation to interrupt. The arguments are those of checks.Fault."""
         self.month.workload.busy.wait(60)
-        time.sleep(self.delay_s)
-        self.has_begun, self.fault = True, Fault(text, time.time(), None, resets, restarts)
+        clock.sleep(self.delay_s)
+        self.has_begun, self.fault = True, Fault(text, clock.now(), None, resets, restarts)
         self.lab.say(f"fault: {text}")
 
     def guests_on(self, node):
@@ -43,7 +44,7 @@ class Strike:
         for guest in guests:
             wait(f"{guest.name} writes on another node than {self.node}",
                  lambda: self.month.monitor.acks(guest)[-1].node != self.node, RECOVERY, 2)
-            self.lab.say(f"  {guest.name} has failed over after {time.time() - self.fault.start:.0f} s")
+            self.lab.say(f"  {guest.name} has failed over after {clock.now() - self.fault.start:.0f} s")
 
 
 def power_cut(strike):
@@ -56,7 +57,7 @@ def power_cut(strike):
     strike.absent = nodes
     if len(nodes) == 1:
         strike.wait_failover(guests)
-    time.sleep(strike.random.uniform(5, 30))
+    clock.sleep(strike.random.uniform(5, 30))
     lab.power_on()
     monitor = strike.month.monitor
     wait("the monitor has seen each reset",
@@ -71,8 +72,8 @@ def switch_outage(strike):
     strike.begin(f"switch outage of {', '.join(nodes)} for {seconds} s", restarts=() if is_whole else nodes)
     for node in nodes:
         lab.script("partition", node)
-    strike.absent, cut = nodes, time.time()
-    time.sleep(seconds)
+    strike.absent, cut = nodes, clock.now()
+    clock.sleep(seconds)
     if is_whole:
         late = [it.name for it in strike.month.guests if strike.month.monitor.writes_since(it, cut + lab.lease_s)]
         lab.report(strike.fault.name, [f"{late} wrote without a lease"] if late else [])
@@ -106,8 +107,8 @@ def full_pool(strike):
     for guest in guests:
         wait(f"{guest.name} is paused because of {node}",
              lambda: node in lab.get(f"/vms/{guest.name}")["pause_reason"], LONG, 3)
-    paused = time.time()
-    time.sleep(strike.random.uniform(20, 60))
+    paused = clock.now()
+    clock.sleep(strike.random.uniform(20, 60))
     late = [guest.name for guest in guests if monitor.writes_since(guest, paused + 10)]
     lab.report(strike.fault.name, [f"{late} wrote while paused"] if late else [])
     lab.sh(node, f"rm {FILLER}")
@@ -123,7 +124,7 @@ def agent_kill(strike):
     lab.sh(node, f"systemctl kill --kill-whom=main --signal=KILL {AGENT}")
     wait(f"{node} has a new agent", lambda: lab.sh(node, main_pid) not in (before, "0"), LONG, 3)
     # The cluster takes that long to miss a node.
-    time.sleep(2 * lab.lease_s)
+    clock.sleep(2 * lab.lease_s)
 
 
 def clock_step(strike):
@@ -134,11 +135,11 @@ def clock_step(strike):
         strike.begin(f"clock step of {ahead:+} s on {node}")
         try:
             lab.set_clock(node, ahead)
-            time.sleep(strike.random.uniform(40, 90))
-            assert abs(int(lab.sh(node, "date +%s")) - time.time() - ahead) < 45, "the clock has not kept its step"
+            clock.sleep(strike.random.uniform(40, 90))
+            assert abs(int(lab.sh(node, "date +%s")) - clock.now() - ahead) < 45, "the clock has not kept its step"
         finally:
             lab.set_clock(node)
-            strike.month.clock_steps.append((strike.fault.start, time.time(), ahead))
+            strike.month.clock_steps.append((strike.fault.start, clock.now(), ahead))
 
 
 def certificate_renewal(strike):

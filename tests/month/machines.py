@@ -8,6 +8,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+import clock
 from checks import TRANSIENT
 from cluster import Api
 from lab import LONG, NODES, Lab, wait
@@ -36,8 +37,12 @@ class MonthLab(Lab):
         self.seed, self.shared = seed, directory / "shared"
         self.findings, self.asked = [], 0
 
+    def note(self, text):
+        with open(self.results / "commands.log", "a") as log:
+            print(clock.text(), text.rstrip(), file=log)
+
     def say(self, text):
-        line = f"{time.strftime('%T', time.gmtime())} seed {self.seed}: {text}"
+        line = f"{clock.text()} seed {self.seed}: {text}"
         print(line, flush=True)
         self.note(f"=== {text}")
         with open(self.results / "progress.log", "a") as log:
@@ -105,6 +110,7 @@ class MonthLab(Lab):
             self.say("setup: booting the machines")
             self.script("up", *self.UP, limit=3600)
         state = self.state()
+        clock.follow(state.get("slowdown"))
         assert state.get("debian", {}).get("nodes") == "13" and state["volatile_disks"] and len(state["nodes"]) == 3, \
             f"start the lab with `up {shlex.join(self.UP)}`"
         self.urls = [f"https://localhost:{node['web'].rpartition(':')[2]}/api/v1" for node in state["nodes"]]
@@ -118,6 +124,8 @@ class MonthLab(Lab):
         self.connect()
         self.lease_s = self.get("/ha")["lease_ms"] / 1000
         self.say(f"the lease is {self.lease_s} s, and Raft's heartbeat {state['raft_heartbeat_ms']} ms")
+        if clock.factor > 1:
+            self.say(f"the machines' clocks, and the times in these logs, are slowed by a factor of {clock.factor}")
 
     def connect(self):
         self.ca = self.directory / "ca.pem"
@@ -164,10 +172,10 @@ class MonthLab(Lab):
         """The lab has no time server. A clock that is nearly right is left alone."""
         # The clock is behind by as long as the command took to arrive, so a slow one is repeated.
         for _ in range(5):
-            began = time.time()
+            began = clock.now()
             self.sh(node, f"now={round(began + ahead)}; off=$(($(date +%s) - now)); "
                           "[ ${off#-} -le 2 ] || date -s @$now")
-            if time.time() - began < 5:
+            if clock.now() - began < 5:
                 break
 
     def send(self, method, path, client=None, **options):

@@ -9,6 +9,7 @@ from collections import defaultdict, deque
 from contextlib import suppress
 from pathlib import Path
 
+import clock
 from checks import STALL_S, Ack, End, Stall, is_starved
 from lab import NODES, TOP
 
@@ -26,7 +27,7 @@ def waited_seconds(pid):
     with suppress(OSError):
         for thread in Path(f"/proc/{pid}/task").iterdir():
             with suppress(OSError):
-                waited[thread.name] = int((thread / "schedstat").read_text().split()[1]) / 1e9
+                waited[thread.name] = int((thread / "schedstat").read_text().split()[1]) / 1e9 / clock.factor
     return waited
 
 
@@ -34,7 +35,7 @@ class Monitor:
     """Runs from `with` to the end of the block."""
 
     def __init__(self, lab):
-        self.lab, self.began, self.resets, self.stalls = lab, time.time(), [], []
+        self.lab, self.began, self.resets, self.stalls = lab, clock.now(), [], []
         # Each node's boot ID, and when it was last seen.
         self.seen = {}
         self._acks, self._lock, self._ended = defaultdict(list), threading.Lock(), threading.Event()
@@ -60,7 +61,8 @@ class Monitor:
         with self._lock:
             *lines, self._rest = (self._rest + self._log.read()).split(b"\n")
             for at_us, node, host, boot, number in (line.decode().split() for line in lines):
-                self._acks[int(host)].append(Ack(int(at_us) / 1e6, f"node{node}", int(boot, 16), int(number)))
+                at = clock.of_host(int(at_us) / 1e6)
+                self._acks[int(host)].append(Ack(at, f"node{node}", int(boot, 16), int(number)))
             return list(self._acks[guest.host])
 
     def writes_since(self, guest, since):
@@ -70,7 +72,7 @@ class Monitor:
         return all(node in self.seen and self.seen[node][1] > since for node in NODES)
 
     def _stall(self, node, seconds, how):
-        now = time.time()
+        now = clock.now()
         self.stalls.append(Stall(node, now - seconds, now, how))
         self.lab.note(f"stall of {node} for {seconds:.1f} s: {how}")
 
@@ -93,15 +95,15 @@ class Monitor:
                 last_boot, last_at = self.seen.get(node, (boot, 0))
                 if boot != last_boot:
                     self.resets.append(End(last_at, node, None))
-                self.seen[node] = boot, time.time()
+                self.seen[node] = boot, clock.now()
                 if before and (late := float(uptime) - before - 0.5) >= STALL_S:
                     self._stall(node, late, "its emulated CPU was paused")
                 before = float(uptime)
 
     def _watch_host(self):
         samples = deque(maxlen=2 * STALL_S + 1)
-        while not self._ended.wait(0.5):
-            now, waited = time.monotonic(), {node: {} for node in NODES}
+        while not self._ended.wait(0.5 * clock.factor):
+            now, waited = time.monotonic() / clock.factor, {node: {} for node in NODES}
             with suppress(OSError, ValueError):
                 for node, machine in zip(NODES, self.lab.state()["nodes"]):
                     waited[node] = waited_seconds(machine["process"]["pid"]) if machine["process"] else {}

@@ -6,6 +6,7 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import clock
 import oci
 from cluster import PASSWORD
 from lab import LONG, NODES, wait
@@ -159,7 +160,7 @@ class Tenants:
         if count := min(count, EXTENTS - len(guest.written)):
             answer = self.ask(guest, f"extents {guest.extents('Write', len(guest.written), count)}")
             assert answer == "done", f"{guest.name} cannot write: {answer}"
-            guest.written += [time.time()] * count
+            guest.written += [clock.now()] * count
 
     def check_overlay(self):
         """Red reaches the others, which shows that all three have a working NIC. Blue reaches neither."""

@@ -6,6 +6,7 @@ from contextlib import ExitStack, contextmanager
 from random import Random
 from threading import Thread
 
+import clock
 import pytest
 from checks import deal
 from evidence import Evidence
@@ -38,7 +39,7 @@ class Month:
 
     def settle(self):
         """Waits until all nodes are online, all disks have two current copies, and all guests write."""
-        since, missing = time.time(), []
+        since, missing = clock.now(), []
         said = since
 
         def is_settled():
@@ -49,14 +50,14 @@ class Month:
             missing[:] = [f"{it['name']} is {it['state']}" for it in ha["nodes"] if it["state"] != "online"]
             missing.extend(f"{it['image']} is {it['state']}: {it['risk']}" for it in ha["replicated_disks"]
                            if it["state"] != "in-sync" or it["moving_to"])
-            recently = max(since, time.time() - 10)
+            recently = max(since, clock.now() - 10)
             missing.extend(f"{it.name} does not write" for it in self.guests
                            if not self.monitor.writes_since(it, recently))
             if not (ha["quorum"] and self.monitor.sees_all_since(recently)):
                 missing.append("a node is silent")
             self.lab.note(f"waiting for: {missing}")
-            if missing and time.time() - said > 120:
-                said = time.time()
+            if missing and clock.now() - said > 120:
+                said = clock.now()
                 self.lab.say(f"  still waiting: {', '.join(missing)}")
             return not missing
         wait(lambda: f"the cluster recovers: {missing}", is_settled, RECOVERY, 5)
@@ -75,14 +76,14 @@ class Month:
                 self.lab.say(f"  recovered from {strike.kind}")
         finally:
             if strike.fault:
-                self.faults.append(strike.fault._replace(end=time.time()))
+                self.faults.append(strike.fault._replace(end=clock.now()))
             strike.over.set()
 
     def play_round(self, strike):
         for _ in range(CALM_STEPS):
             self.workload.step()
         Thread(target=self.strike, args=[strike], daemon=True).start()
-        while not strike.over.wait(PAUSE_S):
+        while not strike.over.wait(PAUSE_S * clock.factor):
             self.workload.step(strike)
 
     def check(self):
@@ -117,7 +118,7 @@ class Month:
             self.tenants.write_extents(guest, 3)
         self.evidence = Evidence(self)
         self.check()
-        self.job_created = time.time()
+        self.job_created = clock.now()
         self.tenants.create_job(job_minutes)
 
         lab.say(f"the setup is done; {minutes} minutes begin")

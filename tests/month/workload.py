@@ -9,6 +9,7 @@ from copy import deepcopy
 from itertools import count
 from random import Random
 
+import clock
 from checks import judge_operation
 from lab import NODES
 from machines import Failure
@@ -135,7 +136,7 @@ class Workload:
         """Plays one operation, and compares the cluster with the model. `strike` is the Strike that is under way."""
         if self.is_broken:
             return
-        number, began = next(self.numbers), time.time()
+        number, began = next(self.numbers), clock.now()
         node = self.random.choice([node for node in NODES if not strike or node not in strike.absent] or NODES)
         self.site.use(node)
         operation = self._choose(may_back_up=not self.right_clocks.locked())
@@ -147,7 +148,7 @@ class Workload:
             failure = self._send(operation)
         is_disturbed = bool(strike and strike.has_begun) or any(it.end > began for it in self.monitor.stalls[-1:])
         self.lab.say(f"  operation {number} at {node}: {operation}: {str(failure or 'done')[:300]} "
-                     f"({time.time() - began:.0f} s{', must be refused' if refusal else ''})")
+                     f"({clock.now() - began:.0f} s{', must be refused' if refusal else ''})")
         cases, problems = judge_operation(refusal, failure and failure.reason, is_disturbed)
         self.lab.report(f"operation {number}, {operation}, {failure or 'done'}", problems)
         self.steps += 1
@@ -167,7 +168,7 @@ class Workload:
 
     def _match(self, models, strike=None):
         """Adopts the first of the models that the cluster equals. A cleanup may have to wait for the fault's end."""
-        end = time.monotonic() + CLEANUP
+        end = clock.now() + CLEANUP
         for tries in count(1):
             try:
                 unfinished = [it for it in self.site.get("/operations")["operations"] if it["vm"] in NAMES]
@@ -184,8 +185,8 @@ class Workload:
                 self.site.use(NODES[tries % len(NODES)])
             self.lab.note("\n".join(report))
             if strike and not strike.over.is_set() and strike.has_begun:
-                end = time.monotonic() + CLEANUP
-            if time.monotonic() > end:
+                end = clock.now() + CLEANUP
+            if clock.now() > end:
                 self.is_broken = True
                 return self.lab.report("the model", ["\n  ".join(report)])
             time.sleep(min(tries, 15))

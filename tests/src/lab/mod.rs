@@ -32,6 +32,7 @@ pub mod process;
 pub mod qemu;
 pub mod replicated;
 pub mod scenario;
+pub mod slowdown;
 mod spinning;
 pub mod state;
 pub mod switch;

@@ -221,6 +221,9 @@ pub fn power_on(
         .stdin(input)
         .stdout(log("qemu.log")?)
         .stderr(log("qemu.log")?);
+    if let Some(slowdown) = state.slowdown {
+        slowdown.apply(&mut command);
+    }
     let started = spawn(&mut command, lifetime);
     started.with_context(|| format!("{} does not start: run deploy/qemu", state.qemu.display()))
 }

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::debian::{Debian, SERVER};
 use super::process::ProcessId;
+use super::slowdown::Slowdown;
 
 /// What the nodes are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
@@ -63,6 +64,9 @@ pub struct State {
     /// Whether `deploy/node/pc` has equipped the nodes for Q35 VMs.
     #[serde(default)]
     pub pc: bool,
+    /// Present if the machines' clocks run slower than the host's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slowdown: Option<Slowdown>,
 }
 
 /// A node of a lab.

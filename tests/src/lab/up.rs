@@ -48,6 +48,7 @@ impl Lab {
         if machines.volatile_disks {
             disks::fetch_server()?;
         }
+        let slowdown = super::slowdown::Slowdown::from_environment()?;
         state::sweep(&state::cache().join("labs"));
         let lock = state::claim(&options.folder)?;
         let mut lab = Self {
@@ -67,6 +68,7 @@ impl Lab {
                 server: None,
                 volatile_disks: machines.volatile_disks,
                 pc: machines.pc,
+                slowdown,
             },
             lifetime: options.lifetime,
             _lock: Some(lock),
@@ -104,6 +106,7 @@ impl Lab {
                 server: None,
                 volatile_disks: false,
                 pc: false,
+                slowdown: None,
             },
             lifetime: Lifetime::WithUs, // until all is up
             _lock: Some(lock),
