@@ -1,6 +1,6 @@
 """The time of the lab's machines, which HOLDFAST_LAB_SLOWDOWN slows. See tests/src/lab/slowdown.rs.
 
-Limits for waiting, and the length of the run, are in the host's time instead.
+Most limits for waiting are in the host's time instead.
 """
 
 import time
@@ -21,6 +21,10 @@ def of_host(at):
 
 def now():
     return of_host(time.time())
+
+
+def monotonic():
+    return time.monotonic() / factor
 
 
 def sleep(seconds):

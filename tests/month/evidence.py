@@ -118,6 +118,9 @@ class Evidence:
     def schedules(self, job_minutes):
         """Runs the job once more, and checks that both schedules have worked and kept to their retention."""
         lab, minutes = self.lab, (clock.now() - self.month.job_created) / 60
+        for schedule, every in ("backup", job_minutes), ("snapshot", SNAPSHOT_MINUTES):
+            if minutes <= 3 * every:
+                lab.say(f"  {minutes:.0f} minutes are too few to require a scheduled {schedule}")
         self.backups()
         scheduled = {backup["vm"] for backup in self.restored}
         self.month.tenants.run_job()
@@ -184,8 +187,8 @@ class Evidence:
 
     def leftovers(self):
         """Call it when all VMs are deleted. The model has searched its own pools."""
-        end = clock.now() + CLEANUP
-        while (left := self._leftovers()) and clock.now() < end:
+        end = clock.monotonic() + CLEANUP
+        while (left := self._leftovers()) and clock.monotonic() < end:
             time.sleep(15)
         self.lab.report("left over", ["\n    ".join(left)] if left else [])
 

@@ -184,7 +184,7 @@ class MonthLab(Lab):
         asked, limit = self.asked, 90 if path == "/backups" else 40 if method == "GET" else LONG
         try:
             url = self.urls[asked % len(self.urls)] + path
-            answer = (client or self.admin).request(method, url, timeout=limit, **options)
+            answer = (client or self.admin).request(method, url, timeout=limit * clock.factor, **options)
         except RequestException as error:
             self.asked = asked + 1
             raise Failure("no-answer", f"{method} {url}: {error}") from None
@@ -208,7 +208,7 @@ class MonthLab(Lab):
 
     def call(self, method, path, accept=(), **options):
         """A request that is safe to repeat, until the cluster can answer it. An error in `accept` returns None."""
-        end = time.monotonic() + RECOVERY
+        end = clock.monotonic() + RECOVERY
         while True:
             try:
                 return self.result(self.send(method, path, **options))
@@ -216,7 +216,7 @@ class MonthLab(Lab):
                 self.note(f"{method} {path}: {failure}")
                 if failure.reason in accept:
                     return None
-                if failure.reason not in {*TRANSIENT, "vm-busy"} or time.monotonic() > end:
+                if failure.reason not in {*TRANSIENT, "vm-busy"} or clock.monotonic() > end:
                     raise
             time.sleep(3)
 

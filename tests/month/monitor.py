@@ -4,7 +4,6 @@ import os
 import select
 import subprocess
 import threading
-import time
 from collections import defaultdict, deque
 from contextlib import suppress
 from pathlib import Path
@@ -88,8 +87,8 @@ class Monitor:
                     ticker.kill()
 
     def _read_ticks(self, node, pipe):
-        rest, before = b"", None
-        while not self._ended.is_set() and select.select([pipe], [], [], SILENCE_S)[0] and (new := os.read(pipe, 4096)):
+        rest, before, limit = b"", None, SILENCE_S * clock.factor
+        while not self._ended.is_set() and select.select([pipe], [], [], limit)[0] and (new := os.read(pipe, 4096)):
             *lines, rest = (rest + new).split(b"\n")
             for boot, uptime in (line.decode().split() for line in lines):
                 last_boot, last_at = self.seen.get(node, (boot, 0))
@@ -103,7 +102,7 @@ class Monitor:
     def _watch_host(self):
         samples = deque(maxlen=2 * STALL_S + 1)
         while not self._ended.wait(0.5 * clock.factor):
-            now, waited = time.monotonic() / clock.factor, {node: {} for node in NODES}
+            now, waited = clock.monotonic(), {node: {} for node in NODES}
             with suppress(OSError, ValueError):
                 for node, machine in zip(NODES, self.lab.state()["nodes"]):
                     waited[node] = waited_seconds(machine["process"]["pid"]) if machine["process"] else {}

@@ -153,7 +153,8 @@ class Tenants:
     def ask(self, guest, command):
         """Asks a guest's probe from the NFS server. Without an answer, it asks again."""
         line = f"timeout 120 lab-node ask 10.77.0.{guest.host}:7777 '{command}'"
-        return wait(f"{guest.name} answers {command}", lambda: self.lab.sh("nfs", line, check=False), RECOVERY, 3)
+        return wait(f"{guest.name} answers {command}",
+                    lambda: self.lab.sh("nfs", line, check=False, limit=RECOVERY), RECOVERY, 3)
 
     def write_extents(self, guest, count):
         """Each lies in a segment that nothing else changes, so an incremental backup cannot have it by chance."""

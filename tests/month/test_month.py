@@ -122,9 +122,9 @@ class Month:
         self.tenants.create_job(job_minutes)
 
         lab.say(f"the setup is done; {minutes} minutes begin")
-        end = time.monotonic() + 60 * minutes
+        end = clock.monotonic() + 60 * minutes
         for number, (deck, kind) in enumerate(deal(Random(lab.seed), kinds), 1):
-            left_s = end - time.monotonic()
+            left_s = end - clock.monotonic()
             if deck > 1 and left_s <= 0:
                 break
             if deck > 1 and kind == "rolling-update" and left_s < UPDATE_S and len(kinds) > 1:
@@ -134,7 +134,7 @@ class Month:
             self.tenants.write_extents(self.guests[number % len(self.guests)], 1)
             self.play_round(Strike(self, kind, deck, Random(f"round {lab.seed} {deck} {kind}")))
             self.check()
-        while not kinds and (time.monotonic() < end or not self.workload.succeeded):
+        while not kinds and (clock.monotonic() < end or not self.workload.succeeded):
             self.workload.step()
             self.workload.end_sequence()
         self.finish(job_minutes, keep_guests)

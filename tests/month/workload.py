@@ -168,7 +168,7 @@ class Workload:
 
     def _match(self, models, strike=None):
         """Adopts the first of the models that the cluster equals. A cleanup may have to wait for the fault's end."""
-        end = clock.now() + CLEANUP
+        end = clock.monotonic() + CLEANUP
         for tries in count(1):
             try:
                 unfinished = [it for it in self.site.get("/operations")["operations"] if it["vm"] in NAMES]
@@ -185,8 +185,8 @@ class Workload:
                 self.site.use(NODES[tries % len(NODES)])
             self.lab.note("\n".join(report))
             if strike and not strike.over.is_set() and strike.has_begun:
-                end = clock.now() + CLEANUP
-            if clock.now() > end:
+                end = clock.monotonic() + CLEANUP
+            if clock.monotonic() > end:
                 self.is_broken = True
                 return self.lab.report("the model", ["\n  ".join(report)])
             time.sleep(min(tries, 15))

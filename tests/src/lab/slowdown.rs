@@ -58,8 +58,9 @@ fn parse(value: &str) -> anyhow::Result<Option<u32>> {
     if value.is_empty() {
         return Ok(None);
     }
-    let factor = value.parse().ok().filter(|factor| (1..=10).contains(factor));
-    let factor = factor.with_context(|| format!("{VARIABLE} is `{value}`: use 1 to 10"))?;
+    // From 6 on, a command's signs of life would be too rare for the limit in `exec`.
+    let factor = value.parse().ok().filter(|factor| (1..=5).contains(factor));
+    let factor = factor.with_context(|| format!("{VARIABLE} is `{value}`: use 1 to 5"))?;
     Ok((factor > 1).then_some(factor))
 }
 
@@ -93,6 +94,6 @@ mod tests {
     #[test]
     fn only_small_whole_factors_are_accepted() {
         assert_eq!(["", "1", "3"].map(|it| parse(it).unwrap()), [None, None, Some(3)]);
-        assert!(["0", "11", "2.5", "x"].iter().all(|it| parse(it).is_err()));
+        assert!(["0", "6", "2.5", "x"].iter().all(|it| parse(it).is_err()));
     }
 }
