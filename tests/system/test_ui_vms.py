@@ -341,6 +341,29 @@ def test_a_form_does_not_overwrite_a_newer_change(site, ui):
     ui.check("vm-conflict")
 
 
+def test_a_slow_save_is_no_conflict_with_itself(site, ui):
+    site.create_vm("hasty")
+    page, held = ui.log_in(path="/vms/hasty/hardware"), []
+
+    def hold_answer(route):
+        if route.request.method != "PATCH":
+            return route.fallback()
+        held.append((route, route.fetch()))
+    page.route(lambda url: "hasty.toml" in url and "dry_run=true" not in url, hold_answer)
+    button(card(page, "Processors and memory"), "Edit").click()
+    form = page.get_by_role("dialog")
+    fill(form, {"vCPUs": "2"})
+    page.keyboard.press("Enter")
+    # Longer than the pause after which the form would check what was typed.
+    page.wait_for_timeout(2000)
+    expect(form.get_by_role("alert")).to_have_count(0)
+    wait("the change is saved", lambda: page.wait_for_timeout(100) or held)
+    [(route, response)] = held
+    route.fulfill(response=response)
+    expect(form).to_be_hidden()
+    assert document(site, "hasty")["cpus"] == 2
+
+
 def test_a_snapshot_is_taken_restored_and_deleted(site, ui):
     with_disk(site, "ledger")
     page = ui.log_in(path="/vms/ledger/snapshots")

@@ -3,7 +3,7 @@ import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { Button } from "../components/button";
 import { CodeBlock } from "../components/code";
 import { Dialog } from "../components/dialog";
-import { TextField, useForm, type Form } from "../components/form";
+import { Submitting, TextField, useForm, type Form } from "../components/form";
 import { ErrorNotice, Notice } from "../components/states";
 import { TaskLog } from "../components/task";
 import { reloadAll } from "../live/resource";
@@ -116,7 +116,9 @@ export function ActionDialog<V extends object, R>({
     >
       {spec.description && <div class="muted">{spec.description}</div>}
       {spec.confirm && <Notice tone="warn">{spec.confirm}</Notice>}
-      <Fields spec={spec} form={form} />
+      <Submitting.Provider value={!!state.busy}>
+        <Fields spec={spec} form={form} />
+      </Submitting.Provider>
       {spec.confirmName && (
         <TextField label={`Type ${spec.confirmName} to confirm`} value={typedName} onChange={setTypedName} />
       )}

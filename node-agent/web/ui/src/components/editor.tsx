@@ -1,5 +1,5 @@
 import { FilePen } from "lucide-preact";
-import { useEffect, useState } from "preact/hooks";
+import { useContext, useEffect, useLayoutEffect, useState } from "preact/hooks";
 import { action, type Action } from "../actions/action";
 import { clusterctl } from "../actions/command";
 import { api, ApiError, url, withQuery } from "../api/client";
@@ -8,7 +8,7 @@ import { classes } from "../format";
 import { documentIn, listingOf } from "../live/documents";
 import type { Need, VmRef } from "../session";
 import { Diff } from "./diff";
-import { Segmented, type Bound, type Form } from "./form";
+import { Segmented, Submitting, type Bound, type Form } from "./form";
 import { ErrorNotice, Loading, Notice } from "./states";
 
 /** A text area with line numbers. `wrongLines` count from 1. */
@@ -50,8 +50,10 @@ export function useDryRun<T>(
   check: (signal: AbortSignal) => Promise<T>,
 ): { answer?: T; error?: unknown } {
   const [outcome, setOutcome] = useState<{ key: string; answer?: T; error?: unknown }>();
-  useEffect(() => {
-    if (key === false) return;
+  // During the real request, a check would report a conflict with that request's own change.
+  const superseded = useContext(Submitting) && outcome?.key !== key;
+  useLayoutEffect(() => {
+    if (key === false || superseded) return;
     const stop = new AbortController();
     const keep = (result: { answer?: T; error?: unknown }) => {
       if (!stop.signal.aborted) setOutcome({ key, ...result });
@@ -66,7 +68,7 @@ export function useDryRun<T>(
       clearTimeout(timer);
       stop.abort();
     };
-  }, [key]);
+  }, [key, superseded]);
   return outcome?.key === key ? outcome : {};
 }
 

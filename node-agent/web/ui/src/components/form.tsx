@@ -1,7 +1,10 @@
 import { Search } from "lucide-preact";
-import type { ComponentChildren } from "preact";
+import { createContext, type ComponentChildren } from "preact";
 import { useId, useState } from "preact/hooks";
 import { classes } from "../format";
+
+/** Whether the surrounding dialog waits for the answer to its request. */
+export const Submitting = createContext(false);
 
 export interface Bound<T> {
   value: T;

@@ -210,8 +210,10 @@ function Button({ icon: Icon, children, ...props }) {
 
 // src/components/form.tsx
 import { Search } from "./lib-lucide-04e4c0bf.js";
+import { createContext } from "./lib-preact-3d10af82.js";
 import { useId, useState } from "./lib-preact-3d10af82.js";
 import { jsx as jsx2, jsxs as jsxs2 } from "./lib-preact-3d10af82.js";
+var Submitting = createContext(false);
 function useForm(initial3) {
   const [values, setValues] = useState(initial3);
   return {
@@ -1426,7 +1428,7 @@ function ActionDialog({
       children: [
         spec.description && /* @__PURE__ */ jsx14("div", { class: "muted", children: spec.description }),
         spec.confirm && /* @__PURE__ */ jsx14(Notice, { tone: "warn", children: spec.confirm }),
-        /* @__PURE__ */ jsx14(Fields, { spec, form }),
+        /* @__PURE__ */ jsx14(Submitting.Provider, { value: !!state.busy, children: /* @__PURE__ */ jsx14(Fields, { spec, form }) }),
         spec.confirmName && /* @__PURE__ */ jsx14(TextField, { label: `Type ${spec.confirmName} to confirm`, value: typedName, onChange: setTypedName }),
         !!state.error && /* @__PURE__ */ jsx14(Refusal, { error: state.error }),
         command3 && /* @__PURE__ */ jsx14(Command, { text: command3 })
@@ -1665,7 +1667,7 @@ function ActionBar({
 
 // src/components/editor.tsx
 import { FilePen } from "./lib-lucide-04e4c0bf.js";
-import { useEffect as useEffect8, useState as useState9 } from "./lib-preact-3d10af82.js";
+import { useContext, useEffect as useEffect8, useLayoutEffect as useLayoutEffect7, useState as useState9 } from "./lib-preact-3d10af82.js";
 
 // src/actions/command.ts
 function quote(word) {
@@ -1748,8 +1750,9 @@ function TomlEditor({
 var TYPING_PAUSE_MS = 600;
 function useDryRun(key2, check3) {
   const [outcome2, setOutcome] = useState9();
-  useEffect8(() => {
-    if (key2 === false) return;
+  const superseded = useContext(Submitting) && outcome2?.key !== key2;
+  useLayoutEffect7(() => {
+    if (key2 === false || superseded) return;
     const stop = new AbortController();
     const keep = (result) => {
       if (!stop.signal.aborted) setOutcome({ key: key2, ...result });
@@ -1764,7 +1767,7 @@ function useDryRun(key2, check3) {
       clearTimeout(timer);
       stop.abort();
     };
-  }, [key2]);
+  }, [key2, superseded]);
   return outcome2?.key === key2 ? outcome2 : {};
 }
 var urlOf = (path, query2) => withQuery(url`/documents/${path}`, query2);
