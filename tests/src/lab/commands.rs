@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 
 use super::exec::{self, ExecError, Output, Request};
 use super::state::Backend;
-use super::{Lab, loopback, wait_until};
+use super::{Lab, loopback, slowdown, wait_until};
 
 impl Lab {
     /// What a program in a node is asked for with.
@@ -41,7 +41,7 @@ impl Lab {
         if self.state.backend == Backend::Process {
             return loopback::run(&self.folder, number, argv, stdin);
         }
-        exec::run(address, &self.request(argv, None), stdin, limit)
+        exec::run(address, &self.request(argv, None), stdin, slowdown::host_time(limit))
     }
 
     /// Runs a program in a node that must succeed within a minute; returns what it printed.

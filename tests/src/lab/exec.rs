@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use super::slowdown::host_time;
+
 /// The port inside a node.
 pub const PORT: u16 = 7700;
 /// A node that has not started a program by then is down, hung or starting: its own network on the
@@ -163,7 +165,7 @@ pub fn start(
     stream.set_nodelay(true)?;
     let json = serde_json::to_vec(request).map_err(io::Error::from)?;
     Frame::Request(json).write(&mut stream)?;
-    stream.set_read_timeout(Some(limit.min(START_LIMIT)))?;
+    stream.set_read_timeout(Some(limit.min(host_time(START_LIMIT))))?;
     match Frame::read(&mut stream)? {
         Frame::Started => {}
         Frame::Refused(why) => return Err(ExecError::Refused(why)),
@@ -190,13 +192,14 @@ pub fn run(
     }
     Frame::Stdin(Vec::new()).write(&mut stream)?;
     let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+    let silence_limit = host_time(SILENCE_LIMIT);
     let late = || ExecError::TimedOut(request.argv.join(" "), limit);
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return Err(late());
         }
-        stream.set_read_timeout(Some(left.min(SILENCE_LIMIT)))?;
+        stream.set_read_timeout(Some(left.min(silence_limit)))?;
         match Frame::read(&mut stream) {
             Ok(Frame::Stdout(bytes)) => stdout.extend(bytes),
             Ok(Frame::Stderr(bytes)) => stderr.extend(bytes),
@@ -210,7 +213,7 @@ pub fn run(
                 return Err(invalid("a frame that has no place here").into());
             }
             Err(error)
-                if left < SILENCE_LIMIT
+                if left < silence_limit
                     && matches!(
                         error.kind(),
                         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut

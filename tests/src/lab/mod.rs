@@ -272,6 +272,7 @@ fn wait(
     (shortest, longest): (Duration, Duration),
     mut condition: impl FnMut() -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
+    let limit = slowdown::host_time(limit);
     let deadline = Instant::now() + limit;
     loop {
         let asked = Instant::now();

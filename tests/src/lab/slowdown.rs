@@ -3,7 +3,7 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, ensure};
 use serde::{Deserialize, Serialize};
@@ -54,11 +54,19 @@ impl Slowdown {
     }
 }
 
+/// How long a time of the machines lasts on the host, if this process starts their lab.
+#[must_use]
+pub fn host_time(duration: Duration) -> Duration {
+    // `from_environment` reports a bad value.
+    let factor = parse(&std::env::var(VARIABLE).unwrap_or_default()).ok().flatten();
+    duration * factor.unwrap_or(1)
+}
+
 fn parse(value: &str) -> anyhow::Result<Option<u32>> {
     if value.is_empty() {
         return Ok(None);
     }
-    // From 6 on, a command's signs of life would be too rare for the limit in `exec`.
+    // From 6 on, a command's signs of life would be too rare for a process without the variable: see `exec`.
     let factor = value.parse().ok().filter(|factor| (1..=5).contains(factor));
     let factor = factor.with_context(|| format!("{VARIABLE} is `{value}`: use 1 to 5"))?;
     Ok((factor > 1).then_some(factor))

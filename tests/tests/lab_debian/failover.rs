@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use tests::lab::cluster::Roles;
 use tests::lab::handover::Start;
+use tests::lab::slowdown::host_time;
 use tests::lab::wait_until;
 
 use crate::site::{LIMIT, Pool, Site, Vm, ha, next};
@@ -31,7 +32,7 @@ pub(crate) type Steps = Vec<(&'static str, Duration)>;
 
 /// A failover that takes this long has waited for the NFS server's lease of 90 s.
 fn single_limit(site: &Site) -> Duration {
-    site.lease * 3 / 2 + Duration::from_secs(25)
+    site.lease * 3 / 2 + host_time(Duration::from_secs(25))
 }
 
 /// A failure of a VM's owner, after which the VM has started on another node.
@@ -68,7 +69,7 @@ impl Clock {
     }
 
     fn instant(&self, unix_s: f64) -> anyhow::Result<Instant> {
-        Ok(self.at + Duration::try_from_secs_f64(unix_s - self.unix_s)?)
+        Ok(self.at + host_time(Duration::try_from_secs_f64(unix_s - self.unix_s)?))
     }
 }
 
@@ -192,7 +193,10 @@ pub(crate) fn power_cuts(site: &mut Site, pool: Pool, count: usize) -> anyhow::R
     times.sort_unstable();
     let median = times[count / 2];
     println!("pool {}: median failover {median:.1?} of {times:.1?}", pool.name());
-    ensure!(count == 1 || median <= MEDIAN_LIMIT, "the median failover took {median:.1?}");
+    ensure!(
+        count == 1 || median <= host_time(MEDIAN_LIMIT),
+        "the median failover took {median:.1?}"
+    );
     site.finish(&vm)
 }
 

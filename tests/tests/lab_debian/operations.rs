@@ -1,6 +1,6 @@
 //! An operator checks nodes, migrates a VM, and reinstalls and removes the package.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::ensure;
 use tests::lab::wait_until;
@@ -55,10 +55,9 @@ pub(crate) fn package(site: &mut Site) -> anyhow::Result<()> {
     let refusal = site.sh(NODE, &format!("! ({APT} remove holdfast) 2>&1"))?;
     ensure!(refusal.contains("VMs are running on this node"), "{refusal}");
     // The HA VM has outlived the old agent's lease only once that much time has passed.
-    let lease = Duration::from_millis(site.lab.state().lease_ms);
     wait_until(LIMIT, "the old agent's lease has expired", || {
         site.wait_writes(&vms[0], 10)?;
-        Ok(reinstalled.elapsed() > lease)
+        Ok(reinstalled.elapsed() > site.lease)
     })?;
     ensure!(site.lab.vm_pids(NODE)? == processes, "the VM processes changed");
     vms.iter().try_for_each(|vm| site.finish(vm))?;

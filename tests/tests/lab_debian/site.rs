@@ -12,7 +12,7 @@ use tests::lab::debian::{Debian, EXPORT, Release, SERVER};
 use tests::lab::exec::Output;
 use tests::lab::guest::Guest;
 use tests::lab::scenario::Stage;
-use tests::lab::{Lab, Machines, Options, assets, qemu, wait_until};
+use tests::lab::{Lab, Machines, Options, assets, qemu, slowdown, wait_until};
 
 /// The limit for each step. It is longer than the NFS server's lease and grace period of 90 s.
 pub(crate) const LIMIT: Duration = Duration::from_secs(240);
@@ -110,7 +110,7 @@ impl Vm {
 #[derive(Debug)]
 pub(crate) struct Site {
     pub(crate) lab: Lab,
-    /// The node lease.
+    /// How long the node lease lasts on the host.
     pub(crate) lease: Duration,
     started: Instant,
     /// The nodes that wait for [`Site::join_others`].
@@ -154,7 +154,7 @@ impl Site {
         std::fs::copy(image.kernel, lab.shared().join("vmlinuz"))?;
         std::fs::copy(image.initrd, lab.shared().join("guest.cpio"))?;
         std::fs::create_dir(lab.shared().join("pool"))?;
-        let lease = Duration::from_millis(options.lease_ms);
+        let lease = slowdown::host_time(Duration::from_millis(options.lease_ms));
         Ok(Self { lab, lease, started, outsiders: Vec::new(), pools: Vec::new(), last_host: 100 })
     }
 

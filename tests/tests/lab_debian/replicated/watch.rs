@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use proto::v1::{DiskCopyStatus, ReplicatedDisk};
 use tests::lab::replicated::{current_nodes, is_settled};
+use tests::lab::slowdown::host_time;
 
 use crate::site::Site;
 
@@ -36,7 +37,8 @@ pub(crate) fn until(
             site.say(&format!("  {last}"));
             printed = Instant::now();
         }
-        let may_wait = changed.elapsed() < NO_PROGRESS && began.elapsed() < LONGEST;
+        let may_wait =
+            changed.elapsed() < host_time(NO_PROGRESS) && began.elapsed() < host_time(LONGEST);
         ensure!(may_wait, "waited {:.0?} in vain until {what}: {last}", began.elapsed());
         // Asking takes CPU time from the operation.
         std::thread::sleep((began.elapsed() / 10).clamp(PRINT_EVERY / 25, PRINT_EVERY / 3));
