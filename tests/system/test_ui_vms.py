@@ -341,17 +341,24 @@ def test_a_form_does_not_overwrite_a_newer_change(site, ui):
     ui.check("vm-conflict")
 
 
-def test_a_slow_save_is_no_conflict_with_itself(site, ui):
-    site.create_vm("hasty")
-    page, held = ui.log_in(path="/vms/hasty/hardware"), []
+@pytest.mark.parametrize("name", ["hasty", "rechecked"])
+def test_a_slow_save_is_no_conflict_with_itself(site, ui, name):
+    site.create_vm(name)
+    page, held = ui.log_in(path=f"/vms/{name}/hardware"), []
 
     def hold_answer(route):
         if route.request.method != "PATCH":
             return route.fallback()
         held.append((route, route.fetch()))
-    page.route(lambda url: "hasty.toml" in url and "dry_run=true" not in url, hold_answer)
+    page.route(lambda url: f"{name}.toml" in url and "dry_run=true" not in url, hold_answer)
     button(card(page, "Processors and memory"), "Edit").click()
     form = page.get_by_role("dialog")
+    if name == "rechecked":
+        # The saved value then has an answer from before.
+        with page.expect_request_finished(lambda request: "dry_run=true" in request.url):
+            fill(form, {"vCPUs": "2"})
+        page.wait_for_timeout(200)
+        fill(form, {"vCPUs": "3"})
     fill(form, {"vCPUs": "2"})
     page.keyboard.press("Enter")
     # Longer than the pause after which the form would check what was typed.
@@ -361,7 +368,7 @@ def test_a_slow_save_is_no_conflict_with_itself(site, ui):
     [(route, response)] = held
     route.fulfill(response=response)
     expect(form).to_be_hidden()
-    assert document(site, "hasty")["cpus"] == 2
+    assert document(site, name)["cpus"] == 2
 
 
 def test_a_snapshot_is_taken_restored_and_deleted(site, ui):

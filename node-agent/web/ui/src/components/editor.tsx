@@ -51,9 +51,9 @@ export function useDryRun<T>(
 ): { answer?: T; error?: unknown } {
   const [outcome, setOutcome] = useState<{ key: string; answer?: T; error?: unknown }>();
   // During the real request, a check would report a conflict with that request's own change.
-  const superseded = useContext(Submitting) && outcome?.key !== key;
+  const submitting = useContext(Submitting);
   useLayoutEffect(() => {
-    if (key === false || superseded) return;
+    if (key === false || submitting || outcome?.key === key) return;
     const stop = new AbortController();
     const keep = (result: { answer?: T; error?: unknown }) => {
       if (!stop.signal.aborted) setOutcome({ key, ...result });
@@ -68,7 +68,7 @@ export function useDryRun<T>(
       clearTimeout(timer);
       stop.abort();
     };
-  }, [key, superseded]);
+  }, [key, submitting]);
   return outcome?.key === key ? outcome : {};
 }
 

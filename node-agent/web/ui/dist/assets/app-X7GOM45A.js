@@ -1750,9 +1750,9 @@ function TomlEditor({
 var TYPING_PAUSE_MS = 600;
 function useDryRun(key2, check3) {
   const [outcome2, setOutcome] = useState9();
-  const superseded = useContext(Submitting) && outcome2?.key !== key2;
+  const submitting = useContext(Submitting);
   useLayoutEffect7(() => {
-    if (key2 === false || superseded) return;
+    if (key2 === false || submitting || outcome2?.key === key2) return;
     const stop = new AbortController();
     const keep = (result) => {
       if (!stop.signal.aborted) setOutcome({ key: key2, ...result });
@@ -1767,7 +1767,7 @@ function useDryRun(key2, check3) {
       clearTimeout(timer);
       stop.abort();
     };
-  }, [key2, superseded]);
+  }, [key2, submitting]);
   return outcome2?.key === key2 ? outcome2 : {};
 }
 var urlOf = (path, query2) => withQuery(url`/documents/${path}`, query2);
