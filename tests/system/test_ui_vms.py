@@ -354,11 +354,12 @@ def test_a_slow_save_is_no_conflict_with_itself(site, ui, name):
     button(card(page, "Processors and memory"), "Edit").click()
     form = page.get_by_role("dialog")
     if name == "rechecked":
-        # The saved value then has an answer from before.
-        with page.expect_request_finished(lambda request: "dry_run=true" in request.url):
-            fill(form, {"vCPUs": "2"})
-        page.wait_for_timeout(200)
-        fill(form, {"vCPUs": "3"})
+        # Each return to a value checks it again, unless the form is saved first.
+        for _ in range(2):
+            with page.expect_request_finished(lambda request: "dry_run=true" in request.url):
+                fill(form, {"vCPUs": "2"})
+            page.wait_for_timeout(200)
+            fill(form, {"vCPUs": "3"})
     fill(form, {"vCPUs": "2"})
     page.keyboard.press("Enter")
     # Longer than the pause after which the form would check what was typed.

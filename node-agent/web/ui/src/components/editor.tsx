@@ -53,7 +53,10 @@ export function useDryRun<T>(
   // During the real request, a check would report a conflict with that request's own change.
   const submitting = useContext(Submitting);
   useLayoutEffect(() => {
-    if (key === false || submitting || outcome?.key === key) return;
+    if (outcome?.key === key) return;
+    // A key that returns later is checked again.
+    setOutcome(undefined);
+    if (key === false || submitting) return;
     const stop = new AbortController();
     const keep = (result: { answer?: T; error?: unknown }) => {
       if (!stop.signal.aborted) setOutcome({ key, ...result });

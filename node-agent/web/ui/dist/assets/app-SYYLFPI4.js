@@ -1752,7 +1752,9 @@ function useDryRun(key2, check3) {
   const [outcome2, setOutcome] = useState9();
   const submitting = useContext(Submitting);
   useLayoutEffect7(() => {
-    if (key2 === false || submitting || outcome2?.key === key2) return;
+    if (outcome2?.key === key2) return;
+    setOutcome(void 0);
+    if (key2 === false || submitting) return;
     const stop = new AbortController();
     const keep = (result) => {
       if (!stop.signal.aborted) setOutcome({ key: key2, ...result });
