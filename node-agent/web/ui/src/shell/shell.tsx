@@ -1,6 +1,6 @@
 import { Bug, Compass, Lock } from "lucide-preact";
 import type { ComponentChildren } from "preact";
-import { useEffect, useErrorBoundary, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useErrorBoundary, useRef, useState } from "preact/hooks";
 import { actionDialog } from "../actions/action";
 import { messageOf } from "../api/client";
 import { Button } from "../components/button";
@@ -78,7 +78,7 @@ const OpenDialog = () => <>{actionDialog.value}</>;
 
 /** Ctrl-K opens the palette, and `/` focuses the page's filter. */
 function useShortcuts(openPalette: () => void) {
-  useEffect(() => {
+  useLayoutEffect(() => {
     const onKeyDown = (event: KeyboardEvent) => {
       const within = (selector: string) => event.target instanceof Element && event.target.closest(selector);
       // In a console, Ctrl-K belongs to the guest.
@@ -101,7 +101,8 @@ export function Shell() {
   const close = () => setOverlay(undefined);
   useEffect(followNotices, []);
   useEffect(() => () => void (actionDialog.value = undefined), []);
-  useEffect(close, [currentPath.value]);
+  // Before the paint: later, it would close a palette that was opened on the new page.
+  useLayoutEffect(close, [currentPath.value]);
   useShortcuts(() => setOverlay("palette"));
 
   const { content, bare } = currentScreen();

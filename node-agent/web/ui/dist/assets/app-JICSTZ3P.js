@@ -829,7 +829,7 @@ function Login() {
 
 // src/shell/shell.tsx
 import { Bug, Compass as Compass4, Lock as Lock3 } from "./lib-lucide-04e4c0bf.js";
-import { useEffect as useEffect25, useErrorBoundary, useRef as useRef13, useState as useState30 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect25, useLayoutEffect as useLayoutEffect8, useErrorBoundary, useRef as useRef13, useState as useState30 } from "./lib-preact-3d10af82.js";
 
 // src/actions/action.tsx
 import { signal as signal6 } from "./lib-preact-3d10af82.js";
@@ -13649,7 +13649,7 @@ function currentScreen() {
 }
 var OpenDialog = () => /* @__PURE__ */ jsx136(Fragment96, { children: actionDialog.value });
 function useShortcuts(openPalette) {
-  useEffect25(() => {
+  useLayoutEffect8(() => {
     const onKeyDown = (event) => {
       const within = (selector) => event.target instanceof Element && event.target.closest(selector);
       if (event.defaultPrevented || within("dialog, .xterm")) return;
@@ -13670,7 +13670,7 @@ function Shell() {
   const close = () => setOverlay(void 0);
   useEffect25(followNotices, []);
   useEffect25(() => () => void (actionDialog.value = void 0), []);
-  useEffect25(close, [currentPath.value]);
+  useLayoutEffect8(close, [currentPath.value]);
   useShortcuts(() => setOverlay("palette"));
   const { content, bare } = currentScreen();
   return /* @__PURE__ */ jsxs122(Fragment96, { children: [
