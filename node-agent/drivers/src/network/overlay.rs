@@ -308,7 +308,7 @@ fn attribute(name: &str, attribute: &str) -> String {
     text.trim().to_owned()
 }
 
-fn is_up(name: &str) -> bool {
+pub(super) fn is_up(name: &str) -> bool {
     let flags = u32::from_str_radix(attribute(name, "flags").trim_start_matches("0x"), 16);
     flags.is_ok_and(|flags| flags & 1 != 0)
 }

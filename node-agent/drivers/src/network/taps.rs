@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use proto::{Name, parse_mac};
-use vm_process::{Nic, TapFiles};
+use vm_process::{Nic, Tap, TapFiles};
 
 use super::bridge::{blocking, entries, interface, number};
 use super::handle::{Networks, Part, Status};
@@ -94,20 +94,9 @@ impl Networks {
         status.map_err(|why| NetworkError::refused(CONNECTING, network.as_str(), why))
     }
 
-    /// Whether the network is an overlay, which the loop sets up. An error if that has failed.
-    async fn is_working_overlay(&self, network: &Name) -> Result<bool, NetworkError> {
-        let status = self.current(network).await?;
-        match status.problem(&Part::Overlay(network.clone())) {
-            Some(problem) => {
-                Err(NetworkError::refused(CONNECTING, network.as_str(), problem.message.clone()))
-            }
-            None => Ok(status.view.overlay(network).is_some()),
-        }
-    }
-
     /// Checks that [`Self::ensure`] would succeed.
     pub async fn check(&self, network: &Name, nic: &Nic) -> Result<(), NetworkError> {
-        if self.is_working_overlay(network).await? {
+        if is_working_overlay(&*self.current(network).await?, network)? {
             return Ok(());
         }
         let nic = nic.clone();
@@ -116,10 +105,19 @@ impl Networks {
 
     /// Sets a NIC's network up on this node. Idempotent.
     pub async fn ensure(&self, network: &Name, nic: &Nic) -> Result<(), NetworkError> {
-        if self.is_working_overlay(network).await? {
-            return Ok(());
+        self.ensure_all(&[(network.clone(), nic)]).await
+    }
+
+    /// Like [`Self::ensure`] for each NIC, with one pass of the loop for all.
+    pub async fn ensure_all(&self, nics: &[(Name, &Nic)]) -> Result<(), NetworkError> {
+        let Some((first, _)) = nics.first() else { return Ok(()) };
+        let status = self.current(first).await?;
+        for (network, nic) in nics {
+            if !is_working_overlay(&status, network)? {
+                driver_of_nic(nic).ensure().await?;
+            }
         }
-        driver_of_nic(nic).ensure().await
+        Ok(())
     }
 
     /// Creates a NIC's tap on its network, which must be set up. Sends no frame: the tap may belong to
@@ -130,20 +128,64 @@ impl Networks {
         network: &Name,
         nic: &Nic,
     ) -> Result<TapFiles, NetworkError> {
-        let tap = driver_of_nic(nic).create_tap(nic.queues).await?;
-        set_label(&tap.name, vm, network, nic).await?;
-        let status = self.current(network).await?;
-        if let Some(problem) = status.obstacle(&tap.name) {
-            return Err(NetworkError::refused(CONNECTING, network.as_str(), problem.to_string()));
+        let tap = create_labelled(vm, network, nic).await?;
+        raise(&*self.current(network).await?, tap, network, nic).await
+    }
+
+    /// Like [`Self::create_tap`] for each NIC, with one pass of the loop for all: a pass that finds a
+    /// new tap replaces tables that list every NIC of the node.
+    pub async fn create_taps(
+        &self,
+        vm: &Name,
+        nics: &[(Name, &Nic)],
+    ) -> Result<Vec<TapFiles>, NetworkError> {
+        let Some((first, _)) = nics.first() else { return Ok(Vec::new()) };
+        let mut taps = Vec::new();
+        for (network, nic) in nics {
+            taps.push(create_labelled(vm, network, nic).await?);
         }
-        let raise = move || {
-            tap.bring_up().map_err(NetworkError::io("bringing up", &tap.name))?;
-            Ok(TapFiles::from(tap))
-        };
-        let mut files = blocking(&nic.bridge, raise).await?;
-        files.guest_mtu = nic.port.mtu.or(files.guest_mtu);
+        let status = self.current(first).await?;
+        let mut files = Vec::new();
+        for (tap, (network, nic)) in taps.into_iter().zip(nics) {
+            files.push(raise(&status, tap, network, nic).await?);
+        }
         Ok(files)
     }
+}
+
+/// Whether the network is an overlay, which the loop sets up. An error if that has failed.
+fn is_working_overlay(status: &Status, network: &Name) -> Result<bool, NetworkError> {
+    match status.problem(&Part::Overlay(network.clone())) {
+        Some(problem) => {
+            Err(NetworkError::refused(CONNECTING, network.as_str(), problem.message.clone()))
+        }
+        None => Ok(status.view.overlay(network).is_some()),
+    }
+}
+
+async fn create_labelled(vm: &Name, network: &Name, nic: &Nic) -> Result<Tap, NetworkError> {
+    let tap = driver_of_nic(nic).create_tap(nic.queues).await?;
+    set_label(&tap.name, vm, network, nic).await?;
+    Ok(tap)
+}
+
+/// Brings a tap up. `status` is that of a pass that began after the tap was labelled.
+async fn raise(
+    status: &Status,
+    tap: Tap,
+    network: &Name,
+    nic: &Nic,
+) -> Result<TapFiles, NetworkError> {
+    if let Some(problem) = status.obstacle(&tap.name) {
+        return Err(NetworkError::refused(CONNECTING, network.as_str(), problem.to_string()));
+    }
+    let bring_up = move || {
+        tap.bring_up().map_err(NetworkError::io("bringing up", &tap.name))?;
+        Ok(TapFiles::from(tap))
+    };
+    let mut files = blocking(&nic.bridge, bring_up).await?;
+    files.guest_mtu = nic.port.mtu.or(files.guest_mtu);
+    Ok(files)
 }
 
 #[cfg(test)]

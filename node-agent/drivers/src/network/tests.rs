@@ -71,6 +71,40 @@ fn an_uplink_with_the_nodes_address_is_not_taken() {
 }
 
 #[test]
+fn one_pass_sees_all_taps_of_a_vm_before_any_is_up() {
+    in_own_network(|| async {
+        let nic = |last| vm_process::Nic {
+            bridge: "br0".to_owned(),
+            uplink: String::new(),
+            mac: [2, 0, 0, 0, 0, last],
+            queues: 1,
+            port: Port::default(),
+        };
+        let nics = [1, 2, 3].map(nic);
+        let nics = nics.each_ref().map(|nic| ("lan".parse().unwrap(), nic));
+        let taps = || {
+            let found = super::taps::find().0.into_iter();
+            found.map(|it| (it.mac[5], super::overlay::is_up(&it.tap))).collect::<Vec<_>>()
+        };
+        let networks = super::Networks::default();
+        let mut requests = networks.attach();
+        let passes = tokio::spawn(async move {
+            let mut seen = Vec::new();
+            while let Some(request) = requests.recv().await {
+                seen.push(taps());
+                request.done.send(Ok(std::sync::Arc::default())).unwrap();
+            }
+            seen
+        });
+        networks.ensure_all(&nics).await.unwrap();
+        let files = networks.create_taps(&"web".parse().unwrap(), &nics).await.unwrap();
+        drop(networks);
+        assert_eq!(passes.await.unwrap(), [vec![], vec![(1, false), (2, false), (3, false)]]);
+        assert_eq!((files.len(), taps()), (3, vec![(1, true), (2, true), (3, true)]));
+    });
+}
+
+#[test]
 fn a_networks_mtu_is_announced_and_only_raises_interfaces() {
     in_own_network(|| async {
         let with = |mtu| Port { mtu, ..Port::default() };

@@ -14,16 +14,11 @@ impl Supervisor {
     /// that fails or is cancelled leaves none behind.
     pub(super) async fn create_taps(&self, launch: &Launch) -> Result<Vec<TapFiles>, StartError> {
         let name = || launch.name.clone();
-        let mut files = Vec::new();
-        for (index, nic) in launch.nics.iter().enumerate() {
-            let network = &network_of(launch, index);
-            let ensured = self.networks().ensure(network, nic).await;
-            ensured.map_err(|source| StartError::Network { name: name(), source })?;
-            let tap = self.networks().create_tap(&launch.name, network, nic).await;
-            let refused = |reason: String| StartError::Refused { name: name(), reason };
-            files.push(tap.map_err(|error| refused(error.to_string()))?);
-        }
-        Ok(files)
+        let nics: Vec<_> = (0..).map(|index| network_of(launch, index)).zip(&launch.nics).collect();
+        let ensured = self.networks().ensure_all(&nics).await;
+        ensured.map_err(|source| StartError::Network { name: name(), source })?;
+        let taps = self.networks().create_taps(&launch.name, &nics).await;
+        taps.map_err(|error| StartError::Refused { name: name(), reason: error.to_string() })
     }
 
     /// Checks that the VM's networks can be set up.
