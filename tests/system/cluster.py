@@ -24,12 +24,14 @@ AGENT_PROGRAMS = ["restic", "fusermount", "fusermount3", "ssh", "nft", "conntrac
 _ports = iter(range(20000, 32000))
 
 
-def wait(what, holds, limit=LIMIT):
-    """Polls until holds() is truthy, and returns that."""
-    end = time.monotonic() + limit
+def wait(what, holds, limit=LIMIT, longest_pause=2):
+    """Polls until holds() is truthy, and returns that. The pauses grow."""
+    began = time.monotonic()
     while not (result := holds()):
-        assert time.monotonic() < end, f"did not happen: {what}"
-        time.sleep(0.05)
+        waited = time.monotonic() - began
+        assert waited < limit, f"did not happen: {what}"
+        # In an emulated node, each poll takes the only CPU from the work that it waits for.
+        time.sleep(min(max(waited / 10, 0.05), longest_pause))
     return result
 
 

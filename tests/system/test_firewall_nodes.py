@@ -193,7 +193,7 @@ def test_a_drop_all_rule_costs_no_lease(machines, n1, tmp_path):
         status = machines.json("ha", "status")
         assert status["quorum"] and all(node["lease_age_ms"] < lease_ms for node in status["nodes"]), status
         return time.monotonic() > end
-    wait("more than a lease has passed", leases_were_renewed)
+    wait("more than a lease has passed", leases_were_renewed, longest_pause=0.05)
     assert vms() == before and len(before) == 2
     assert not any("lease ran out" in node.log() for node in machines.nodes[:2])
 

@@ -233,7 +233,7 @@ def test_detours_outlast_restarts_and_renames_and_end_with_the_member(site):
         def probes_again():
             assert n1.on["main"] in detours(n2) and n2.on["main"] in detours(n1)
             return n2.log().count("link main to node n1 is down") > starts
-        wait("the next agent probes", probes_again)
+        wait("the next agent probes", probes_again, longest_pause=0.05)
         wait_writes(n2)
 
     kernel(n2).ip("route flush proto 104")
