@@ -174,7 +174,7 @@ def test_a_stream_ends_with_its_right(cluster, how):
 
 def assert_ends(stream, reason):
     lines = stream.iter_lines(chunk_size=1, decode_unicode=False)
-    wait(f"the stream ends with {reason}", lambda: reason.encode() in next(lines))
+    wait(f"the stream ends with {reason}", lambda: reason.encode() in next(lines), longest_pause=0.05)
     assert not any(line.startswith(b"data") for line in lines)
 
 

@@ -90,7 +90,7 @@ def test_guests_stop_in_order_and_those_that_ran_return(machines):
 
     begin = time.monotonic()
     machines.ctl("cluster", "shutdown", "--yes", "--no-wait", "--limit", "40s")
-    wait("it is the router's turn", lambda: "shutting down router" in n1.log())
+    wait("it is the router's turn", lambda: "shutting down router" in n1.log(), longest_pause=0.05)
     assert time.monotonic() - begin >= 20, "it must wait two thirds of the guests' 30 s for `deaf`"
     for node in machines.nodes:
         node.process.wait(LIMIT)

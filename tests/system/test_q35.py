@@ -102,7 +102,7 @@ def test_ipxe_gets_its_address_through_an_e1000(machines):
     keys = 'boot.order = ["nic"]\nnics = [{ network = "boot", model = "e1000", ip = "10.20.0.77" }]'
     with node.raw(bridge) as wire, started(machines, "diskless", keys):
         # DHCP option 50: the guest requests the address, so it has received the offer.
-        wait("iPXE requests its address", lambda: bytes([50, 4, 10, 20, 0, 77]) in wire.recv(2048))
+        wait("iPXE requests its address", lambda: bytes([50, 4, 10, 20, 0, 77]) in wire.recv(2048), longest_pause=0.05)
 
 
 @pytest.mark.parametrize("is_on, verdict", [(True, "refused"), (False, "written")])
