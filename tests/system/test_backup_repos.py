@@ -94,6 +94,14 @@ def test_a_backup_starts_restic_once_and_survives_the_loss_of_its_parent(cluster
         wait("no lock is left", lambda: not any((repo.data / "locks").iterdir()))
 
 
+def test_a_backup_that_reads_the_whole_disk_is_full_although_the_firmware_is_unchanged(cluster):
+    with Repository(cluster, "touched") as repo:
+        first = back_up(repo)
+        (cluster.folder / "shared/web.raw").touch()
+        second = back_up(repo)
+        assert second["full"] and second["size_bytes"] <= second["read_bytes"] < first["read_bytes"]
+
+
 @pytest.mark.full
 def test_prune_and_delete_remove_only_what_they_are_asked_to(cluster):
     with Repository(cluster, "kept") as repo:

@@ -194,7 +194,7 @@ class Writer:
 
 def assert_incremental(backup, parent):
     """The backup read only segments that the guest changed since its parent."""
-    # The document and the firmware are read each time.
+    # The document is read each time.
     assert 0 < backup.result["read_bytes"] <= dirty_bytes(parent.earliest, backup.latest + 1) + MIB
 
 

@@ -45,7 +45,7 @@ pub(super) struct Saved {
     pub(super) id: String,
     pub(super) read_bytes: u64,
     pub(super) added_bytes: u64,
-    /// Nothing was skipped as unchanged.
+    /// No part of a disk was skipped as unchanged. A kernel or a firmware may have been.
     pub(super) full: bool,
 }
 
@@ -162,6 +162,7 @@ pub(super) async fn attempt(
     let json = serde_json::to_vec_pretty(&manifest).map_err(Failure::internal)?;
     tree.files.push(file(MANIFEST, json));
     let (label, total_bytes, count) = (&manifest.label, tree.size_bytes(), tree.file_count());
+    let disk_bytes = tree.disk_bytes();
     let (host, series) = match instant {
         Some(_) => (label.vm.as_str(), label.vm_uuid.as_str()),
         // No VM has a dot in its name.
@@ -212,7 +213,7 @@ pub(super) async fn attempt(
     if exit.code == Some(0) && is_whole && !id.is_empty() {
         check_directory(repo).await?;
         let (read_bytes, added_bytes) = (gate.read_bytes(), summary.data_added);
-        return Ok(Saved { id, read_bytes, added_bytes, full: read_bytes >= total_bytes });
+        return Ok(Saved { id, read_bytes, added_bytes, full: gate.disk_bytes() >= disk_bytes });
     }
     if !id.is_empty() {
         repo.run(&["forget", id.as_str()], Some(task)).await.map_err(|failure| {

@@ -5,6 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
+use super::tree::Node;
+
 /// Answers restic: whether it may pass.
 type Answer = Box<dyn FnOnce(bool) + Send>;
 
@@ -21,6 +23,8 @@ struct State {
     /// restic closed a file early. Unless it waits at the gate, it ends by itself and says why.
     gave_up: bool,
     read_bytes: u64,
+    /// The part of `read_bytes` that is from disks.
+    disk_bytes: u64,
     waiting: Vec<Answer>,
     verdict: Option<bool>,
     error: Option<String>,
@@ -38,6 +42,9 @@ impl Gate {
     pub(super) fn read(&self, inode: u64, bytes: u64) {
         let mut state = self.state();
         state.read_bytes += bytes;
+        if matches!(Node::of(inode), Node::Segment(..)) {
+            state.disk_bytes += bytes;
+        }
         state.unread.entry(inode).and_modify(|left| *left = left.saturating_sub(bytes));
     }
 
@@ -110,6 +117,10 @@ impl Gate {
 
     pub(in crate::backups) fn read_bytes(&self) -> u64 {
         self.state().read_bytes
+    }
+
+    pub(in crate::backups) fn disk_bytes(&self) -> u64 {
+        self.state().disk_bytes
     }
 }
 

@@ -142,8 +142,11 @@ impl Tree {
     }
 
     pub(in crate::backups) fn size_bytes(&self) -> u64 {
-        let files = self.files.iter().map(|content| content.size_bytes);
-        self.disks.iter().map(Segments::shown_bytes).chain(files).sum()
+        self.disk_bytes() + self.files.iter().map(|content| content.size_bytes).sum::<u64>()
+    }
+
+    pub(in crate::backups) fn disk_bytes(&self) -> u64 {
+        self.disks.iter().map(Segments::shown_bytes).sum()
     }
 
     pub(super) fn release(&self, disk: u16, segments: Range<u64>) {
