@@ -10,7 +10,7 @@ import pytest
 from cluster import LIMIT, Node, wait
 from guests import (OUTSIDE, Guest, accepted_by, add_ipv6, connection, create_lab, delivered, exchange, family,
                     from_outside, kernel, process_of, source_port, token)
-from in_node import without_module
+from in_node import host_has, without_module
 
 # Of n2. Like the nodes' IPv6 addresses, it is not advertised.
 SECOND_ADDRESS = "192.0.2.102"
@@ -280,6 +280,8 @@ def test_an_encrypted_network_shows_nothing_on_the_wire(machines, web, db):
             except BlockingIOError:
                 return False
             return True
+    # This loads the module. In an emulated node, an agent's modprobe does not find it.
+    assert host_has("wireguard")
     machines.ctl("network", "create", "vault", "--subnet", "10.30.0.0/24", "--encrypt")
     pair = [Guest.create(machines, f"secret-{node}", node, "vault") for node in ["n1", "n2"]]
     assert is_readable(web, db) and not is_readable(*pair)

@@ -204,10 +204,12 @@ impl Tunnel {
         Ok(index)
     }
 
-    /// Deletes the interface, if this agent has configured it.
+    /// Deletes the interface, if this agent has configured it. Forgets a failed setup, whose cause may
+    /// be gone when the tunnel is next needed.
     pub async fn remove(&mut self) {
-        let Some(applied) = self.applied.take() else { return };
         *state() = None;
+        self.failed_at = None;
+        let Some(applied) = self.applied.take() else { return };
         if let Err(error) = interface::delete(applied.plan.own).await {
             tracing::warn!("cannot delete the interface {NAME}: {error}");
         }
