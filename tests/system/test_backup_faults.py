@@ -49,19 +49,8 @@ def digests(paths):
     return {path: hashlib.sha256(path.read_bytes()).digest() for path in paths if path.is_file()}
 
 
-def test_a_stalled_repository_holds_up_neither_the_guest_nor_the_instant(machines, vm):
-    with Rest(machines, "stalled") as repo:
-        with repo.relay.holding(LOCK) as held:
-            backup = vm.begin("stalled")
-            held()
-            # restic has read nothing yet. Each kind of request reaches each disk before it does.
-            backup.latest = vm.progress() + 1
-            vm.advance(400)
-            assert vm.listed("stalled") == set()
-        vm.assert_restores(vm.finish(backup))
-
-
 def test_a_full_repository(machines, vm):
+    """It comes first: after a minute, the guest has discarded so much that the rest fits."""
     repo = Repository(machines, "small")
     repo.data.mkdir()
 
@@ -83,6 +72,18 @@ def test_a_full_repository(machines, vm):
         (inside / "ballast").unlink()
         assert_recovers(vm, repo, first)
         machines.ctl("backup", "repo", "check", "small", "--read-data")
+
+
+def test_a_stalled_repository_holds_up_neither_the_guest_nor_the_instant(machines, vm):
+    with Rest(machines, "stalled") as repo:
+        with repo.relay.holding(LOCK) as held:
+            backup = vm.begin("stalled")
+            held()
+            # restic has read nothing yet. Each kind of request reaches each disk before it does.
+            backup.latest = vm.progress() + 1
+            vm.advance(400)
+            assert vm.listed("stalled") == set()
+        vm.assert_restores(vm.finish(backup))
 
 
 def test_a_directory_that_disappears(machines, vm):
