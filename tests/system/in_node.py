@@ -126,6 +126,7 @@ def run_in_nodes(config, items):
         linux = [job.name for job in jobs if job.name not in crowded and any(map(boots_linux, job.items))]
         real = [job.name for job in jobs if any(item.get_closest_marker("real_clock") for item in job.items)]
         settings = {"HOLDFAST_NODE_LIMIT": str(limit), "HOLDFAST_NODE_CLOCK": clock,
+                    "HOLDFAST_NODE_CRYPTO": "1" if any(item.get_closest_marker("full") for item in items) else "",
                     "HOLDFAST_NODE_REAL_CLOCK": "|".join(f"^{name}" for name in real),
                     "HOLDFAST_NODE_CROWDED": "|".join(f"^{name}" for name in crowded),
                     "HOLDFAST_NODE_LINUX": "|".join(f"^{name}" for name in linux)}
