@@ -119,9 +119,11 @@ def run_in_nodes(config, items):
                 for path in sorted({item.path for item in items})]
         queue = Path(directory, "queue")
         queue.write_text("".join(job.queue_line() for job in jobs))
-        limit = int(config.getini("timeout")) * max(len(job.items) for job in jobs)
         # Only the quick tests are written for the speed of an emulated CPU.
         clock = "retry" if all(item.get_closest_marker("quick") for item in items) else "instructions"
+        # This limit is on the host's clock. A test's own is on the node's, which is slower when it counts instructions.
+        slowdown = 3 if clock == "instructions" else 1
+        limit = slowdown * int(config.getini("timeout")) * max(len(job.items) for job in jobs)
         crowded = [job.name for job in jobs if any(map(has_three_agents, job.items))]
         linux = [job.name for job in jobs if job.name not in crowded and any(map(boots_linux, job.items))]
         real = [job.name for job in jobs if any(item.get_closest_marker("real_clock") for item in job.items)]
