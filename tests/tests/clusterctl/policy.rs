@@ -110,8 +110,12 @@ fn load_is_evened_out_but_not_against_a_rule() {
     vms.iter().for_each(|vm| machines.start(vm, "n1", ""));
     machines.ctl("ha rules set stay --kind node-affinity --vms a,b --nodes n1 --strict").good();
     let drained = machines.ctl("ha simulate --live --drain n1 -o json").json();
+    // The forecast lists the moves in the order in which they end.
     let names = |list: &str| {
-        drained[list].as_array().unwrap().iter().map(|it| it["vm"].clone()).collect::<Vec<_>>()
+        let vms = drained[list].as_array().unwrap().iter().map(|it| it["vm"].as_str().unwrap());
+        let mut names: Vec<_> = vms.collect();
+        names.sort_unstable();
+        names
     };
     assert_eq!(names("stay"), ["a", "b"], "{drained}");
     assert_eq!(names("moves"), ["c", "d"], "{drained}");
