@@ -67,7 +67,7 @@ pub struct Sizes {
 }
 
 /// As measured by `tests/bench scale`; a commit by calculation: as entries were, less their answer.
-pub const SIZES: Sizes = Sizes { heartbeat: 182.0, entries: 94.0, commit: 50.0, lease: 237.0 };
+pub const SIZES: Sizes = Sizes { heartbeat: 182.0, entries: 94.0, commit: 50.0, lease: 350.0 };
 
 /// How long it takes until somebody else leads, seconds since the leader died.
 #[derive(Debug, Clone, Copy, PartialEq)]
