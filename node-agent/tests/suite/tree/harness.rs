@@ -227,7 +227,8 @@ impl Process {
         let child = spawn(&before, folder.path());
         let this = Self { child, config, before, folder };
         let socket = this.config.socket_path();
-        until("it listens", async || socket.exists()).await;
+        // The file exists a moment before the agent listens on it.
+        until("it listens", async || tokio::net::UnixStream::connect(&socket).await.is_ok()).await;
         let request = InitRequest { cluster_name: "test".into(), node_name: "n1".into() };
         let channel = rig::connect(socket).await;
         MembershipClient::new(channel).init(request).await.unwrap();
