@@ -1,12 +1,15 @@
 //! Agents as plain processes on this machine's loopback address and its own `/dev/kvm`: the quick
 //! lab, without power, watchdog or a network of its own.
 
+use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use nix::sys::signal::Signal;
 
 use super::assets::program;
 use super::exec::{ExecError, Output};
@@ -68,6 +71,29 @@ pub(super) fn start_with(
     Ok(id)
 }
 
+/// Kills the VM processes of the lab in `folder`, which outlive their agents. End the agents first.
+pub(super) fn end_vms(folder: &Path) -> anyhow::Result<()> {
+    let folder = std::fs::canonicalize(folder)?;
+    let is_ours = |process: &ProcessId| {
+        let command = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
+        let mut words = command.split(|byte| *byte == 0).map(OsStr::from_bytes).map(Path::new);
+        words.next().is_some_and(|program| program.ends_with("holdfast-vm"))
+            && words.next().is_some_and(|launch| launch.starts_with(&folder))
+    };
+    let vms: Vec<_> = std::fs::read_dir("/proc")?
+        .filter_map(|entry| ProcessId::of(entry.ok()?.file_name().to_str()?.parse().ok()?))
+        .filter(is_ours)
+        .collect();
+    // All at once, because KVM takes a while to destroy each.
+    for vm in &vms {
+        vm.signal(Signal::SIGKILL);
+    }
+    for vm in vms {
+        ensure!(vm.kill_and_wait(), "the VM process {} does not end", vm.pid);
+    }
+    Ok(())
+}
+
 /// A command that finds `clusterctl` and this node's agent.
 ///
 /// # Errors
@@ -108,4 +134,31 @@ pub fn run(folder: &Path, number: u32, argv: &[&str], stdin: &[u8]) -> Result<Ou
         stdout: text(&output.stdout),
         stderr: text(&output.stderr),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::os::unix::process::CommandExt;
+
+    use super::*;
+
+    #[test]
+    fn only_the_vm_processes_of_one_lab_are_ended() {
+        let labs = tempfile::tempdir().unwrap();
+        let labs = labs.path().canonicalize().unwrap();
+        let started = [("1", "/bin/holdfast-vm"), ("1", "less"), ("12", "/bin/holdfast-vm")];
+        let started = started.map(|(lab, program)| {
+            let launch = labs.join(lab).join("launch.json");
+            std::fs::create_dir_all(labs.join(lab)).unwrap();
+            std::fs::write(&launch, "echo; read line").unwrap();
+            let mut command = Command::new("sh");
+            command.arg0(program).arg(launch).stdin(Stdio::piped()).stdout(Stdio::piped());
+            let (mut child, id) = spawn(&mut command, Lifetime::WithUs).unwrap();
+            child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+            (child, id)
+        });
+        end_vms(&labs.join("1")).unwrap();
+        assert_eq!(started.each_ref().map(|(_, id)| id.is_alive()), [false, true, true]);
+    }
 }

@@ -8,7 +8,8 @@
 //!      └─ FOLDER       disks, logs, who runs               [`state`]
 //! ```
 //! Invariants: every process is known by pid and start time; a [`Lab`] made with
-//! [`Lifetime::WithUs`] leaves neither processes nor files, however it ends.
+//! [`Lifetime::WithUs`] leaves neither processes nor files. If its process is killed, the next lab removes
+//! its files, and the VMs of its plain agents.
 
 pub mod acknowledged;
 pub mod assets;
@@ -188,6 +189,7 @@ impl Lab {
             // A frozen process takes SIGKILL too.
             ensure!(process.kill_and_wait(), "process {} does not end", process.pid);
         }
+        loopback::end_vms(&self.folder)?;
         std::fs::remove_dir_all(&self.folder)
             .with_context(|| format!("removing {}", self.folder.display()))
     }

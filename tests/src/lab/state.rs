@@ -16,6 +16,7 @@ use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
 use super::debian::{Debian, SERVER};
+use super::loopback::end_vms;
 use super::process::ProcessId;
 use super::slowdown::Slowdown;
 
@@ -183,6 +184,7 @@ pub(super) fn claim(folder: &Path) -> anyhow::Result<Flock<File>> {
         Flock::lock(lock, FlockArg::LockExclusiveNonblock).map_err(|_| anyhow::anyhow!(busy()))?;
     if let Ok(old) = State::load(folder) {
         ensure!(!old.is_alive(), busy());
+        end_vms(folder)?;
     }
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;
@@ -198,7 +200,7 @@ pub(super) fn claim(folder: &Path) -> anyhow::Result<Flock<File>> {
     Ok(lock)
 }
 
-/// Removes what temporary labs left whose process was killed; their nodes died with it.
+/// Removes what temporary labs left whose process was killed; their nodes died with it, but not the VMs of plain agents.
 pub(super) fn sweep(labs: &Path) {
     let Ok(entries) = std::fs::read_dir(labs) else { return };
     let own = std::process::id().to_string();
@@ -211,7 +213,7 @@ pub(super) fn sweep(labs: &Path) {
         let unused = Flock::lock(lock, FlockArg::LockExclusiveNonblock).is_ok();
         if unused && !State::load(&folder).is_ok_and(|old| old.is_alive()) {
             // What cannot be removed now is tried again by the next lab.
-            let _ = std::fs::remove_dir_all(&folder);
+            let _ = end_vms(&folder).and_then(|()| Ok(std::fs::remove_dir_all(&folder)?));
         }
     }
 }

@@ -88,6 +88,7 @@ impl Lab {
     /// As [`Self::up`].
     pub fn up_processes(options: &Options, say: &mut dyn FnMut(&str)) -> anyhow::Result<Self> {
         ensure!((1..=9).contains(&options.nodes), "a lab has 1 to 9 nodes");
+        state::sweep(&state::cache().join("labs"));
         let lock = state::claim(&options.folder)?;
         let mut lab = Self {
             folder: std::fs::canonicalize(&options.folder)?,
