@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::errno::Errno;
-use nix::fcntl::{FallocateFlags, fallocate};
+use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, fallocate, fcntl};
 use nix::sys::statvfs::fstatvfs;
 use nix::unistd::Whence;
 use vmm_core::virtio::{Image, open_undelegated};
@@ -24,6 +24,8 @@ use crate::{ImageKind, StorageError};
 
 /// Bytes copied at once.
 const PIECE: u64 = 1 << 20;
+const PAGE: usize = 4096;
+const DRBD_MAJOR: u32 = 147;
 
 nix::ioctl_write_int!(
     /// `FICLONE` of linux/fs.h: makes a file share all blocks of another.
@@ -482,6 +484,15 @@ pub(crate) fn clear(file: &File, from: u64, end: u64) -> io::Result<()> {
     }
 }
 
+/// A VM's writes to DRBD do not invalidate what is read into the page cache while they are in flight.
+fn bypass_cache_of_drbd(file: &File) -> io::Result<()> {
+    if libc::major(file.metadata()?.rdev()) == DRBD_MAJOR {
+        let flags = OFlag::from_bits_retain(fcntl(file, FcntlArg::F_GETFL)?);
+        fcntl(file, FcntlArg::F_SETFL(flags | OFlag::O_DIRECT))?;
+    }
+    Ok(())
+}
+
 fn copy_range(
     from: &File,
     to: &File,
@@ -490,7 +501,11 @@ fn copy_range(
     blank: bool,
     copied: CopiedPiece<'_>,
 ) -> io::Result<()> {
-    let mut piece = vec![0; usize::try_from(end.saturating_sub(offset).min(PIECE)).unwrap_or(0)];
+    bypass_cache_of_drbd(from)?;
+    let most = usize::try_from(end.saturating_sub(offset).min(PIECE)).unwrap_or(0);
+    let mut buffer = vec![0; most + PAGE];
+    let aligned = buffer.as_ptr().addr().wrapping_neg() % PAGE;
+    let piece = &mut buffer[aligned..aligned + most];
     let mut at = offset;
     while at < end {
         let length = usize::try_from(end - at).unwrap_or(usize::MAX).min(piece.len());

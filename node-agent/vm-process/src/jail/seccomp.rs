@@ -112,6 +112,10 @@ const FREE: &[i64] = &[
     libc::SYS_dup,
     libc::SYS_fcntl,
     libc::SYS_pipe2,
+    // writes to replicated disks
+    libc::SYS_io_setup,
+    libc::SYS_io_submit,
+    libc::SYS_io_getevents,
     // the rings of its disks, which can only read
     libc::SYS_io_uring_enter,
     // open sockets

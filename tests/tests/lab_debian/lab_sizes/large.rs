@@ -1,9 +1,12 @@
 //! An HA VM with a large sparse disk: records at the start, and data in scattered extents.
 
-use anyhow::ensure;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
 use tests::guest::extents::{Action, Extents};
 use tests::lab::acknowledged::now;
 use tests::lab::replicated::POOLS;
+use tests::lab::wait_until;
 
 use super::MIB;
 use super::meter::Meter;
@@ -76,6 +79,28 @@ impl Large {
         self.recover(site)?;
         site.lab.wait_boot_cause(pair.secondary, pair.primary, "unknown cause")?;
         self.subject.check(site).map(drop)
+    }
+
+    /// The guest writes and flushes one sector for each record, and DRBD must get only the writes. It counts a flush as a
+    /// write of no sectors, and loses one that is in flight when the peer disconnects.
+    pub(super) fn check_no_flushes(&self, site: &mut Site) -> anyhow::Result<()> {
+        let counts = |site: &Site| -> anyhow::Result<(u64, u64)> {
+            let sums = "awk '{ n += $5; s += $7 } END { print n, s }' /sys/block/drbd*/stat";
+            let sums = site.sh(self.subject.pair.primary, sums)?;
+            let (requests, sectors) = sums.trim().split_once(' ').context("no statistics")?;
+            Ok((requests.parse()?, sectors.parse()?))
+        };
+        let before = counts(site)?;
+        let (mut requests, mut sectors) = (0, 0);
+        wait_until(Duration::from_secs(120), "the guest writes ten records", || {
+            let now = counts(site)?;
+            (requests, sectors) = (now.0 - before.0, now.1 - before.1);
+            Ok(sectors >= 10)
+        })?;
+        site.say(&format!("  DRBD got {requests} write requests for {sectors} sectors"));
+        // The two counters are not read atomically.
+        ensure!(requests.abs_diff(sectors) <= 2, "{requests} requests wrote {sectors} sectors");
+        Ok(())
     }
 
     /// Checks the records and the data in both copies.

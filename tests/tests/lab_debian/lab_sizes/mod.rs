@@ -59,6 +59,7 @@ fn on_small_system_disks() -> anyhow::Result<()> {
 pub(crate) fn smoke() -> anyhow::Result<()> {
     const STEPS: &[Scenario<Sizes>] = &[
         ("import", |it| costs::import_last_blocks(it.empty()?)),
+        ("no flushes", |it| it.with_large(|site, large| large.check_no_flushes(site))),
         ("clone", |it| it.with_large(costs::clone)),
         ("snapshot, migration, verify and rollback", |it| {
             it.with_large(|site, large| {

@@ -11,6 +11,7 @@ mod dirty;
 mod discard;
 mod erase;
 mod error;
+mod fua;
 mod lock;
 mod losses;
 mod pages;
@@ -431,9 +432,12 @@ impl Image {
         #[cfg(test)]
         drop(self.stall.lock());
         if self.readonly || self.is_another_nodes_device() {
-            Ok(())
-        } else {
-            self.dirty.flush(|| self.heed(|| reconnect::sync_data(&self.file)))
+            return Ok(());
+        }
+        let flush = || self.dirty.flush(|| self.heed(|| reconnect::sync_data(&self.file)));
+        match self.direct.get() {
+            Some(direct) => direct.flush(flush),
+            None => flush(),
         }
     }
 

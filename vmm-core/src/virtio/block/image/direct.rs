@@ -1,17 +1,21 @@
 //! Direct I/O (`O_DIRECT`) on a block device, for requests of any alignment.
 //!
-//! Invariant: the kernel never writes from guest memory. DRBD reads a page once for the local disk and once for the
-//! network, so a guest that changes it in between would make the copies differ.
+//! Invariants
+//! - The kernel never writes from guest memory. DRBD reads a page once for the local disk and once for the
+//!   network, so a guest that changes it in between would make the copies differ.
+//! - DRBD gets a flush only after an erase, which has no FUA. DRBD 8.4 never completes a flush that is in flight when it
+//!   freezes I/O, because it thaws only its transfer log, and flushes are not in it. Only a reboot frees the device then.
 
 use std::cell::RefCell;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use super::write::write_to_storage;
-use super::{Image, check};
+use super::{Image, check, fua};
 use crate::memory::GuestMemory;
 use crate::virtio::{Buffers, BuffersError};
 
@@ -25,12 +29,16 @@ thread_local! {
 }
 
 /// A block device that is open for direct I/O.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Direct {
     /// The device's logical block size, which may exceed the guest's 512 bytes.
     block: usize,
     /// Held exclusively while a partial block is read and written back, and shared by all other changes.
     rewriting: RwLock<()>,
+    is_drbd: bool,
+    /// How many erases have ended, and how many of those a flush has covered.
+    erased: AtomicU64,
+    flushed: AtomicU64,
 }
 
 /// The whole blocks around a part of a request.
@@ -44,13 +52,28 @@ struct Piece {
 }
 
 impl Direct {
-    fn enable(file: &File) -> io::Result<Self> {
+    fn enable(file: &File, is_drbd: bool) -> io::Result<Self> {
         let mut block: libc::c_int = 0;
         // SAFETY: the kernel writes one `int`, which lives across the call.
         check(unsafe { libc::ioctl(file.as_raw_fd(), libc::BLKSSZGET, &raw mut block) })?;
         let block = usize::try_from(block).map_err(io::Error::other)?;
         set_direct(file)?;
-        Ok(Self { block, rewriting: RwLock::default() })
+        Ok(Self { block, is_drbd, ..Self::default() })
+    }
+
+    /// Call it when a discard or a write-zeroes request has ended.
+    pub(super) fn note_erased(&self) {
+        self.erased.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Calls `flush`, unless the device is DRBD and all completed changes are durable.
+    pub(super) fn flush(&self, flush: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let erased = self.erased.load(Ordering::Acquire);
+        if !self.is_drbd || self.flushed.load(Ordering::Acquire) < erased {
+            flush()?;
+            self.flushed.fetch_max(erased, Ordering::AcqRel);
+        }
+        Ok(())
     }
 
     /// Whether the device can read straight into these buffers. Not left to the kernel: a stacked device may take a
@@ -104,8 +127,8 @@ impl Direct {
         })
     }
 
-    /// Writes the bytes that `fill` supplies, in order. Nothing waits between a call of `fill` and its write, so `fill`
-    /// asks the write gate last.
+    /// Writes the bytes that `fill` supplies, in order. No I/O comes between a call of `fill` and its write, so `fill`
+    /// asks the write gate last. DRBD is written through in any case.
     pub(super) fn write(
         &self,
         file: &File,
@@ -124,6 +147,7 @@ impl Direct {
             }
             fill(&mut buffer[piece.from..piece.end])?;
             match through {
+                _ if self.is_drbd => fua::write(file, piece.at, buffer),
                 true => write_to_storage(file, piece.at, buffer),
                 false => file.write_all_at(buffer, piece.at),
             }
@@ -170,7 +194,7 @@ impl Image {
         if !self.is_device || self.qcow2.is_some() {
             return;
         }
-        let enabled = Direct::enable(&self.file).and_then(|direct| {
+        let enabled = Direct::enable(&self.file, self.provisioning.is_drbd).and_then(|direct| {
             self.direct.get_or_init(|| direct);
             self.urings().map_or(Ok(()), |urings| set_direct(urings.file()))
         });
@@ -192,7 +216,38 @@ impl Image {
     /// Writes bytes of the file, in either mode.
     pub(super) fn write_file(&self, at: u64, mut data: &[u8]) -> io::Result<()> {
         let Some(direct) = self.direct.get() else { return self.file.write_all_at(data, at) };
-        let through = self.provisioning.is_drbd;
-        direct.write(&self.file, at, data.len(), through, |to| io::Read::read_exact(&mut data, to))
+        direct.write(&self.file, at, data.len(), false, |to| io::Read::read_exact(&mut data, to))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    #[test]
+    fn drbd_is_flushed_only_after_an_erase() {
+        let pipe = File::from(std::os::fd::OwnedFd::from(io::pipe().unwrap().1));
+        for is_drbd in [false, true] {
+            let file = tempfile::tempfile().unwrap();
+            file.set_len(1 << 20).unwrap();
+            let mut image = Image::from_file(file, Path::new("disk"), false).unwrap();
+            image.direct.set(Direct { block: 512, is_drbd, ..Direct::default() }).unwrap();
+            // fdatasync of a pipe fails, which shows whether it was called.
+            let tries_flush = |image: &mut Image| {
+                let file = std::mem::replace(&mut image.file, pipe.try_clone().unwrap());
+                let result = image.sync();
+                image.file = file;
+                result.is_err()
+            };
+            image.write_file(0, &[1; PAGE]).unwrap();
+            assert_eq!(tries_flush(&mut image), !is_drbd);
+            image.punch(0, PAGE as u64, || Ok(())).unwrap();
+            assert!(tries_flush(&mut image));
+            assert!(tries_flush(&mut image), "a failed flush covers nothing");
+            image.sync().unwrap();
+            assert_eq!(tries_flush(&mut image), !is_drbd);
+        }
     }
 }

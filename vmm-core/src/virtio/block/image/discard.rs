@@ -104,6 +104,9 @@ impl Image {
         // SAFETY: the kernel reads two numbers, which live across the call.
         let result = check(unsafe { libc::ioctl(self.fd(), BLKDISCARD, range.as_ptr()) });
         drop(changing);
+        if let Some(direct) = self.direct.get() {
+            direct.note_erased();
+        }
         self.touched(start, end - start);
         match result {
             Err(error) if self.device_refused(&error) => {

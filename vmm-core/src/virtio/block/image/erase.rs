@@ -151,6 +151,9 @@ impl Image {
         loop {
             // SAFETY: fallocate touches no memory of ours.
             let result = check(unsafe { libc::fallocate64(self.fd(), flags, offset, length) });
+            if let Some(direct) = self.direct.get() {
+                direct.note_erased();
+            }
             match result {
                 // O_DSYNC does not cover fallocate, and a later flush hides a reconnect that may have lost it.
                 Ok(()) if reconnect::is_write_through(&self.file) => return self.file.sync_data(),
