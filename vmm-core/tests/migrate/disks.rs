@@ -57,6 +57,8 @@ fn a_disk_arrives_as_it_was_when_its_guest_stopped() {
             &TargetOptions { disks: vec![to], ..target_options() },
         );
         let mut hooks = Hooks::committing();
+        // A busy host may hardly run the guest during the copy.
+        hooks.before_pause = Box::new(|| vm.await_writes(101));
         let incoming = FakeIncoming::new(memory(1024));
         let sides = (Arc::default(), Arc::default());
         let (migrated, ready) = migrate_over(sides, &vm, incoming, options, &mut hooks);

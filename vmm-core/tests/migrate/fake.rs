@@ -120,6 +120,14 @@ impl FakeVm {
         self.lock().clone()
     }
 
+    /// Returns when the running guest has written `count` more times.
+    pub(crate) fn await_writes(&self, count: u64) {
+        let wanted = self.seen().writes + count;
+        while self.seen().writes < wanted {
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+
     fn step(&self, name: &'static str) -> Result<MutexGuard<'_, Seen>, VmError> {
         if self.fail_at == Some(name) {
             return Err(format!("{name} fails by request").into());
