@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use proto::Reason;
 
-use super::Operation;
 use super::handle::is_uncertain;
 use super::storing::Place;
+use super::{Kind, Operation};
 use crate::failure::Failure;
 use crate::task::{TaskError, TaskResult};
 
@@ -50,6 +50,7 @@ impl Drop for Running {
 impl Operation {
     /// Undoes or finishes the work, and ends the task. Recovery does whatever is not possible now.
     pub(super) async fn end(self, mut outcome: TaskResult) -> TaskResult {
+        let has_ticket = self.state().has_ticket;
         match self.decide(&outcome).await {
             Ok(()) => {
                 if self.record().committed
@@ -62,11 +63,20 @@ impl Operation {
                 if let Err(failure) = self.clean(self.record().pending()).await {
                     outcome = outcome.and(Err(TaskError::Failed(failure)));
                 }
+                if self.record().committed {
+                    outcome = self.admit_commit(outcome, "the change was committed");
+                }
                 if let Err(failure) = self.conclude(Some(&outcome)).await {
                     tracing::warn!("cannot record the end of the task: {failure}");
                 }
             }
-            Err(failure) => outcome = outcome.and(Err(TaskError::Failed(failure))),
+            Err(failure) => {
+                outcome = outcome.and(Err(TaskError::Failed(failure)));
+                // A verification leaves no change, so its job may repeat it.
+                if has_ticket && self.record().task.task.kind != Kind::Verify.word() {
+                    outcome = self.admit_commit(outcome, "the change may have been committed");
+                }
+            }
         }
         let superseded = self.state().superseded;
         // The other executor may have finished the operation and deleted its record.
@@ -84,6 +94,20 @@ impl Operation {
         drop(state);
         self.0.operations.tasks.close(self.task(), outcome.clone());
         outcome
+    }
+
+    /// Replaces the two errors that promise that nothing was changed, because a client repeats the request after them.
+    fn admit_commit(&self, outcome: TaskResult, commit: &str) -> TaskResult {
+        let Err(TaskError::Failed(failure)) = &outcome else { return outcome };
+        let unknown = |cause| Failure::new(Reason::OutcomeUnknown, cause);
+        if failure.reason() == Reason::NoQuorum {
+            Err(unknown(format!("{commit}, but the task could not finish: {failure}")).into())
+        } else if *failure == self.record().interrupted() {
+            let failure = unknown(format!("{commit}, but the task was interrupted"));
+            Err(failure.with_remedy("see `clusterctl task unfinished`, and check the VM").into())
+        } else {
+            outcome
+        }
     }
 
     /// Makes it final whether the operation has committed.

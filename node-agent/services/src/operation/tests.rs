@@ -10,8 +10,9 @@ use super::*;
 use crate::failure::Failure;
 use crate::store::json;
 use crate::store::test_store::TestStore;
+use crate::task::{TaskError, TaskResult};
 
-/// Notes the images that it cleans, and fails for `pool/stuck`.
+/// Notes the images that it cleans, and fails for `pool/stuck` and `pool/cut-off`.
 #[derive(Debug, Default)]
 struct Recorder(Mutex<Vec<String>>);
 
@@ -20,6 +21,9 @@ impl Cleaner for Recorder {
     async fn clean(&self, _: &Cleanup, resource: &Resource) -> Result<Cleaned, Failure> {
         if resource.images() == ["pool/stuck"] {
             return Err(Failure::new(Reason::StorageUnavailable, "not mounted"));
+        }
+        if resource.images() == ["pool/cut-off"] {
+            return Err(Failure::new(Reason::NoQuorum, "no quorum"));
         }
         lock(&self.0).extend_from_slice(resource.images());
         Ok(Cleaned::Done)
@@ -82,7 +86,7 @@ impl Fixture {
     }
 }
 
-fn unknown() -> crate::task::TaskResult {
+fn unknown() -> TaskResult {
     Err(Failure::new(Reason::OutcomeUnknown, "no answer").into())
 }
 
@@ -154,6 +158,47 @@ async fn a_failed_cleanup_is_listed_until_it_is_forgotten() {
     agent.resolve(&id, true).await.unwrap();
     assert!(fixture.recover().await.is_empty());
     fixture.stop().await;
+}
+
+#[tokio::test]
+async fn no_error_after_the_commit_says_that_nothing_was_changed() {
+    let fixture = Fixture::new().await;
+    let reason = |outcome: TaskResult| match outcome {
+        Err(TaskError::Failed(failure)) => failure.reason(),
+        other => panic!("{other:?}"),
+    };
+    let no_quorum = || Failure::new(Reason::NoQuorum, "no quorum");
+    let refused = fixture.begin().await;
+    assert_eq!(reason(refused.end(Err(no_quorum().into())).await), Reason::NoQuorum);
+
+    for is_superseded in [false, true] {
+        let operation = fixture.begin().await;
+        assert!(operation.commit(Txn::new()).await.unwrap());
+        let failure = if is_superseded { operation.record().interrupted() } else { no_quorum() };
+        assert_eq!(reason(operation.end(Err(failure.into())).await), Reason::OutcomeUnknown);
+    }
+
+    let deleting = fixture.begin().await;
+    let id = deleting.task().id().to_owned();
+    deleting.afterwards("delete", images(&["cut-off"])).await.unwrap();
+    assert!(deleting.commit(Txn::new()).await.unwrap());
+    assert_eq!(reason(deleting.end(Ok(None)).await), Reason::OutcomeUnknown);
+    let stored = fixture.agent().stored_task(&id).await.unwrap().unwrap();
+    assert_eq!(stored.task.reason, "outcome-unknown");
+    fixture.agent().resolve(&id, true).await.unwrap();
+    fixture.recover().await;
+    fixture.stop().await;
+}
+
+#[tokio::test]
+async fn a_commit_that_cannot_be_settled_has_an_unknown_outcome() {
+    let fixture = Fixture::new().await;
+    let operation = fixture.begin().await;
+    let _sent = operation.ticket();
+    fixture.test.stop().await;
+    let outcome = operation.end(Err(Failure::new(Reason::NoQuorum, "no quorum").into())).await;
+    let Err(TaskError::Failed(failure)) = outcome else { panic!("{outcome:?}") };
+    assert_eq!(failure.reason(), Reason::OutcomeUnknown, "{failure}");
 }
 
 #[tokio::test]
