@@ -94,7 +94,12 @@ pub(super) fn not_started(vm: &Name, failure: Failure) -> Failure {
     if failure.cause().starts_with(&created) {
         return failure;
     }
-    Failure::new(failure.reason(), format!("{created}: {failure}"))
+    // `no-quorum` would promise that nothing was changed.
+    let reason = match failure.reason() {
+        Reason::NoQuorum => Reason::OutcomeUnknown,
+        reason => reason,
+    };
+    Failure::new(reason, format!("{created}: {failure}"))
 }
 
 /// The document with `version` as its machine, if it has a Q35 machine without a version.
@@ -155,4 +160,17 @@ fn name_taken(name: &Name) -> Failure {
     Failure::new(Reason::VmExists, format!("VM `{name}` already exists")).with_remedy(format!(
         "choose another name, or delete it with `clusterctl vm delete {name}`"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_without_a_quorum_does_not_deny_the_creation() {
+        let vm = "web".parse().unwrap();
+        let reason = |reason| not_started(&vm, Failure::new(reason, "cause")).reason();
+        assert_eq!(reason(Reason::NoQuorum), Reason::OutcomeUnknown);
+        assert_eq!(reason(Reason::ResourceExhausted), Reason::ResourceExhausted);
+    }
 }

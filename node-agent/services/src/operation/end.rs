@@ -14,6 +14,7 @@ use crate::task::{TaskError, TaskResult};
 /// How long the threads of a dropped request get to notice the cancellation.
 const STOP_LIMIT: Duration = Duration::from_secs(600);
 const STOP_POLL: Duration = Duration::from_millis(20);
+const MAY_HAVE_COMMITTED: &str = "the change may have been committed";
 
 /// An operation that runs inside a request. Dropping it cancels the operation.
 #[derive(Debug)]
@@ -51,6 +52,8 @@ impl Operation {
     /// Undoes or finishes the work, and ends the task. Recovery does whatever is not possible now.
     pub(super) async fn end(self, mut outcome: TaskResult) -> TaskResult {
         let has_ticket = self.state().has_ticket;
+        // A verification leaves no change, so its job may repeat it.
+        let may_change = has_ticket && self.record().task.task.kind != Kind::Verify.word();
         match self.decide(&outcome).await {
             Ok(()) => {
                 if self.record().committed
@@ -72,9 +75,8 @@ impl Operation {
             }
             Err(failure) => {
                 outcome = outcome.and(Err(TaskError::Failed(failure)));
-                // A verification leaves no change, so its job may repeat it.
-                if has_ticket && self.record().task.task.kind != Kind::Verify.word() {
-                    outcome = self.admit_commit(outcome, "the change may have been committed");
+                if may_change {
+                    outcome = self.admit_commit(outcome, MAY_HAVE_COMMITTED);
                 }
             }
         }
@@ -84,14 +86,19 @@ impl Operation {
             true => self.0.operations.stored_task(self.task().id()).await.ok().flatten(),
             false => None,
         };
-        let mut state = self.state();
-        if stored.is_some_and(|it| it.task.state == "done") {
+        let stored = stored.map(|it| it.task);
+        if stored.as_ref().is_some_and(|it| it.state == "done") {
             outcome = outcome.or(Ok(None));
-        } else if superseded && !state.record.committed {
-            outcome = Err(TaskError::Failed(state.record.interrupted()));
+        } else if superseded && !self.record().committed {
+            outcome = Err(TaskError::Failed(self.record().interrupted()));
+            // The commit's mark is deleted with the record. Then only the stored task can tell.
+            let is_undone =
+                stored.is_some_and(|it| it.state == "running" || it.reason == "aborted");
+            if may_change && !is_undone {
+                outcome = self.admit_commit(outcome, MAY_HAVE_COMMITTED);
+            }
         }
-        state.job = None;
-        drop(state);
+        self.state().job = None;
         self.0.operations.tasks.close(self.task(), outcome.clone());
         outcome
     }

@@ -108,7 +108,8 @@ impl Operations {
 
 fn abandon(record: &mut Record) {
     if !record.task.has_ended() {
-        let failure = Failure::new(Reason::Aborted, "an administrator ended the interrupted task");
+        let reason = if record.committed { Reason::OutcomeUnknown } else { Reason::Aborted };
+        let failure = Failure::new(reason, "an administrator ended the interrupted task");
         let outcome = Err(TaskError::Failed(failure));
         record.task = TaskContext::detached(&record.task).stored(Some(&outcome));
     }

@@ -202,6 +202,30 @@ async fn a_commit_that_cannot_be_settled_has_an_unknown_outcome() {
 }
 
 #[tokio::test]
+async fn a_superseded_executor_says_undone_only_if_nothing_was_committed() {
+    let fixture = Fixture::new().await;
+    for (arrives, reason) in [(false, Reason::Aborted), (true, Reason::OutcomeUnknown)] {
+        let operation = fixture.begin().await;
+        let id = operation.task().id().to_owned();
+        operation.afterwards("switch", images(&["stuck"])).await.unwrap();
+        let commit = operation.ticket().join(Txn::new());
+        if arrives {
+            fixture.test.commit(commit).await;
+        }
+        fixture.recover().await;
+        if arrives {
+            fixture.agent().resolve(&id, true).await.unwrap();
+        }
+        let stored = fixture.agent().stored_task(&id).await.unwrap().unwrap();
+        assert_eq!(stored.task.reason == "aborted", !arrives, "{stored:?}");
+        let outcome = operation.end(unknown()).await;
+        let Err(TaskError::Failed(failure)) = outcome else { panic!("{outcome:?}") };
+        assert_eq!(failure.reason(), reason, "{failure}");
+    }
+    fixture.stop().await;
+}
+
+#[tokio::test]
 async fn a_committed_task_runs_while_its_recovery_is_retried() {
     let fixture = Fixture::new().await;
     let operation = fixture.begin().await;
