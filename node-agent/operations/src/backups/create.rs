@@ -132,6 +132,8 @@ async fn run(
         }
     };
     coverage::note_backup(&backups.store, op, vm_id, &repo.name, label.at_unix_ms).await;
+    // The backup is complete even if that note could not be written.
+    op.committed().await;
     let backup = Entry { id: saved.id, label, proven_unix_ms: None }.describe(&repo.name);
     task.log(format!(
         "{vm}: backup {} is complete in repository {}: read {} MiB, added {} MiB",

@@ -94,12 +94,7 @@ pub(super) fn not_started(vm: &Name, failure: Failure) -> Failure {
     if failure.cause().starts_with(&created) {
         return failure;
     }
-    // `no-quorum` would promise that nothing was changed.
-    let reason = match failure.reason() {
-        Reason::NoQuorum => Reason::OutcomeUnknown,
-        reason => reason,
-    };
-    Failure::new(reason, format!("{created}: {failure}"))
+    Failure::new(failure.reason_after_a_change(), format!("{created}: {failure}"))
 }
 
 /// The document with `version` as its machine, if it has a Q35 machine without a version.

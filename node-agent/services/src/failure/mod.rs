@@ -45,6 +45,12 @@ impl Failure {
         self.reason
     }
 
+    /// The code for a request whose earlier step took effect. `NoQuorum` would deny that.
+    #[must_use]
+    pub fn reason_after_a_change(&self) -> Reason {
+        if self.reason == Reason::NoQuorum { Reason::OutcomeUnknown } else { self.reason }
+    }
+
     /// What went wrong. For a failure from a peer or a lower layer, its whole message.
     #[must_use]
     pub fn cause(&self) -> &str {

@@ -57,9 +57,13 @@ impl Operation {
         match self.decide(&outcome).await {
             Ok(()) => {
                 if self.record().committed
-                    && matches!(&outcome, Err(TaskError::Failed(it)) if is_uncertain(it))
+                    && let Err(TaskError::Failed(failure)) = &outcome
+                    && is_uncertain(failure)
                 {
-                    let cause = "the change was committed, but the answer to the request was lost";
+                    let cause = format!(
+                        "the change was committed, but the task failed: {}",
+                        failure.cause()
+                    );
                     let failure = Failure::new(Reason::OutcomeUnknown, cause);
                     outcome = Err(failure.with_remedy("do not repeat it; check the VM").into());
                 }

@@ -4,10 +4,10 @@ use cluster::Consistency;
 use proto::v1::UnfinishedTask;
 use proto::{NodeId, Reason};
 
-use super::Operations;
 use super::record::{Record, Recovery, Resources};
 use super::storing::Place;
 use super::takeover::{Nodes, Wait};
+use super::{Kind, Operations};
 use crate::failure::Failure;
 use crate::task::{TaskContext, TaskError};
 
@@ -108,7 +108,9 @@ impl Operations {
 
 fn abandon(record: &mut Record) {
     if !record.task.has_ended() {
-        let reason = if record.committed { Reason::OutcomeUnknown } else { Reason::Aborted };
+        // A backup commits in its repository, before its record says so.
+        let may_be_done = record.committed || record.task.task.kind == Kind::Backup.word();
+        let reason = if may_be_done { Reason::OutcomeUnknown } else { Reason::Aborted };
         let failure = Failure::new(reason, "an administrator ended the interrupted task");
         let outcome = Err(TaskError::Failed(failure));
         record.task = TaskContext::detached(&record.task).stored(Some(&outcome));

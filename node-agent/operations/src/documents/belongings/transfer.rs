@@ -125,7 +125,8 @@ pub(crate) async fn ensure_rules(
     let vm = VmSpec::parse(&request.document).map_err(Failure::internal)?.name.clone();
     firewall::write_vm(documents, caller, &vm, request.firewall.clone()).await.map_err(|failure| {
         let cause = format!("VM `{vm}` was created without its firewall rules ({failure})");
-        Failure::new(failure.reason(), cause).with_remedy("add the rules before you start it")
+        Failure::new(failure.reason_after_a_change(), cause)
+            .with_remedy("add the rules before you start it")
     })
 }
 
