@@ -356,7 +356,11 @@ fn no_quorum(stage: &mut Failover) -> anyhow::Result<()> {
     let during = lab.await_guest(1, &plain, BOOT)?;
     ensure!(during.boot_id == before.boot_id, "the VM did not run on");
     // The HA VM may be started by others, for all that this node knows: it must not run here.
-    wait_until(BOOT, "the HA VM has ended, the other runs", || Ok(lab.vm_pids(1)?.len() == 1))?;
+    lab.wait_vm(1, &web.name, BOOT, "the HA VM is isolated", |vm| vm.isolated)?;
+    std::thread::sleep(Duration::from_secs(1));
+    let written = lab.records(web)?.len();
+    std::thread::sleep(Duration::from_secs(5));
+    ensure!(lab.records(web)?.len() == written, "the isolated VM writes");
 
     for number in [2, 3] {
         lab.power_on(number)?;
@@ -371,12 +375,14 @@ fn no_quorum(stage: &mut Failover) -> anyhow::Result<()> {
     lab.stop_and_check(1, &plain)?;
     lab.ctl(1, &["vm", "delete", &plain.name])?;
     lab.wait_vm(1, &web.name, BOOT, "the HA VM runs again", |vm| {
-        vm.phase == "started" && vm.generation > web_before.generation
+        vm.phase == "started" && !vm.isolated && vm.generation == web_before.generation
     })?;
     let again = lab.await_guest(1, web, BOOT)?;
-    ensure!(again.boot_id != stage.status.boot_id, "the HA VM was not ended");
+    ensure!(again.boot_id == stage.status.boot_id, "the HA VM was restarted");
     stage.status = again;
-    stage.lab.pause_and_check(1, &stage.web).map(drop)
+    let records = stage.lab.pause_and_check(1, &stage.web)?;
+    ensure!(records.len() > written, "the resumed VM does not write");
+    Ok(())
 }
 
 /// Node 2 has lost its power a moment ago; nobody can know that yet.
