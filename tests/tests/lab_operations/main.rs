@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use proto::v1::{
-    ClusterStatus, CreateTokenResponse, HaStatus, ListCertificatesResponse, MigrationCheck,
+    ClusterStatus, CreateTokenResponse, HaStatus, ListCertificatesResponse, MigrationCheck, Node,
     RenewCertificatesResponse, Verification,
 };
 use tests::guest::records;
@@ -374,13 +374,17 @@ fn impossible_migrations(stage: &mut Operations) -> anyhow::Result<()> {
     lab.ctl(1, &["node", "resume", "node3"])?;
     lab.wait_healthy(1)?;
 
-    // Node 3 has no room beside a big VM.
-    let big =
-        Guest { memory_mib: 1150, ha: false, disk: false, host: None, ..Guest::new("big", 0) };
+    // Node 3 has no room beside a big VM. Its own programs use too much for a VM to take the rest.
+    let node: Node = lab.ctl_json(1, &["node", "show", "node3"])?;
+    let reserve = format!("reserved_memory={}MiB", (node.memory_bytes >> 20) - 512);
+    lab.ctl(1, &["config", "set", "nodes/node3", &reserve])?;
+    lab.ctl(2, &["vm", "migrate", "web", "node3", "--dry-run"])?;
+    let big = Guest { memory_mib: 400, ha: false, disk: false, host: None, ..Guest::new("big", 0) };
     lab.create_guest(1, &big, Some(3))?;
     refused(lab, 2, &["vm", "migrate", "web", "node3"], &["node3", "memory"])?;
     lab.ctl(1, &["vm", "stop", &big.name])?;
     lab.ctl(1, &["vm", "delete", &big.name])?;
+    lab.ctl(1, &["config", "set", "nodes/node3", "--unset", "reserved_memory"])?;
 
     lab.ctl(1, &["vm", "pause", "web"])?;
     refused(lab, 2, &["vm", "migrate", "web", "node2"], &["web", "paused"])?;

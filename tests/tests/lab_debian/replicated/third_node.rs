@@ -16,9 +16,9 @@ fn create_pool(site: &Site, pool: &str, rate: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn document(pool: &str, vm: &str, memory_mib: u64) -> String {
+fn document(pool: &str, vm: &str) -> String {
     format!(
-        "name = \"{vm}\"\ncpus = 1\nmemory = \"{memory_mib}MiB\"\n\
+        "name = \"{vm}\"\ncpus = 1\nmemory = \"64MiB\"\n\
          [boot]\nfirmware = \"{pool}/idle.bin\"\n"
     )
 }
@@ -27,7 +27,7 @@ fn document(pool: &str, vm: &str, memory_mib: u64) -> String {
 fn start(site: &Site, pool: &str, vm: &str, ha: bool) -> anyhow::Result<()> {
     let rest =
         format!("[[disks]]\nimage = \"{pool}/{vm}.raw\"\nsize = \"1GiB\"\n[ha]\nenabled = {ha}\n");
-    site.lab.create_vm(1, vm, &(document(pool, vm, 64) + &rest), Some(1))
+    site.lab.create_vm(1, vm, &(document(pool, vm) + &rest), Some(1))
 }
 
 fn delete(site: &Site, vm: &str) -> anyhow::Result<()> {
@@ -77,13 +77,13 @@ pub(super) fn drain(site: &mut Site) -> anyhow::Result<()> {
         let full: Node =
             lab.ctl_json(1, &["node", "show", &format!("node{}", before.secondary)])?;
         let free_mib = (full.memory_bytes - full.memory_reserved_bytes) >> 20;
-        let ballast = document("detour", "ballast", (free_mib - 96) & !1);
-        lab.create_vm(1, "ballast", &ballast, Some(before.secondary))?;
+        let peer = format!("nodes/node{}", before.secondary);
+        lab.ctl(1, &["config", "set", &peer, &format!("reserved_memory={}MiB", free_mib - 48)])?;
         lab.ctl(1, &["node", "drain", "node1"])?;
         let after = lab.wait_in_sync(1, vm, LIMIT)?;
         ensure!(after.primary == before.third(), "{vm} went from {before:?} to {after:?}");
         delete(site, vm)?;
-        delete(site, "ballast")?;
+        lab.ctl(1, &["config", "set", &peer, "--unset", "reserved_memory"])?;
         lab.ctl(1, &["node", "resume", "node1"])?;
     }
     Ok(())
