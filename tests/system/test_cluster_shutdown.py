@@ -1,4 +1,4 @@
-"""`cluster shutdown`. Each agent has its own /run and processes, and only stand-ins on its PATH."""
+"""`cluster shutdown` and `node reboot`. Each agent has its own /run and processes, and only stand-ins on its PATH."""
 
 import json
 import tempfile
@@ -10,6 +10,7 @@ from cluster import LIMIT, Cluster, wait
 SYSTEMCTL = """#!/bin/sh
 case "$*" in
 poweroff) echo poweroff >>"${0%/*}/../calls" && kill -TERM $PPID ;;
+reboot) [ ! -e "${0%/*}/../refuses" ] && echo reboot >>"${0%/*}/../calls" && exec /bin/sleep 600 ;;
 *list-jobs) echo '1 poweroff.target start waiting' ;;
 esac
 """
@@ -64,6 +65,26 @@ def test_the_nodes_power_off_without_their_leader_and_a_late_one_is_not_fenced(s
     n3.start()
     expected = {"n1": "online", "n2": "maintenance", "n3": "online"}
     wait("two nodes are back", lambda: listed(site, "node", lambda it: it["state"]) == expected)
+
+
+def test_a_reboot_that_ends_the_agent_at_once_is_done_and_a_refused_one_has_failed(site):
+    n1, n2, _ = site.nodes
+    wait_voters(site)
+    (n2.folder / "refuses").touch()
+    refused = n1.ctl("node", "reboot", "n2", check=False)
+    assert refused.returncode and "cannot shut down or reboot" in refused.stderr
+    (n2.folder / "refuses").unlink()
+    n1.ctl("node", "reboot", "n2", "--no-wait")
+    wait("systemd is asked", (n2.folder / "calls").exists)
+    n2.kill()
+    n2.start()
+
+    def states():
+        ran = n1.ctl("task", "list", "-o", "json", check=False)
+        tasks = [] if ran.returncode else json.loads(ran.stdout)["tasks"]
+        return [it["state"] for it in tasks if it["kind"] == "node.reboot"]
+    wait("both tasks have ended", lambda: len(states()) == 2 and "running" not in states())
+    assert states() == ["done", "failed"]
 
 
 def test_guests_stop_in_order_and_those_that_ran_return(machines):

@@ -28,7 +28,7 @@ use crate::reconcile::departure::Guests;
 pub use crate::reconcile::departure::{Departure, Permit};
 use crate::store::{RecordError, Versioned};
 use crate::supervisor::{RunningVm, VmState};
-use crate::task::{TaskContext, TaskError, TaskResult};
+use crate::task::{TaskContext, TaskError, TaskResult, history};
 
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 /// What systemd is asked to wait longer, each time that there is still something to wait for.
@@ -205,6 +205,7 @@ pub(super) async fn depart(
         return Err(Failure::new(Reason::WrongState, cause).into());
     }
     task.log("no HA VM is here any more: the machine goes down".to_owned());
+    history::store_as_done(&machine.tasks, machine.store.cluster(), task).await;
     if let Err(failure) = go_down(kind).await {
         stay(machine, &shut_down).await;
         return Err(failure.into());

@@ -8,7 +8,7 @@ use proto::v1::Task;
 use proto::{Level, Revision, keys};
 use serde::{Deserialize, Serialize};
 
-use super::{TaskStore, parse_id};
+use super::{TaskContext, TaskStore, parse_id};
 use crate::store::json;
 
 /// The size of each node's ring.
@@ -89,6 +89,22 @@ async fn flush(tasks: &TaskStore, cluster: &Cluster) -> Result<(), StoreError> {
 /// Stores the last tasks, if that is possible at once.
 pub async fn flush_at_exit(tasks: &TaskStore, cluster: &Cluster) {
     drop(tokio::time::timeout(DELAY, flush(tasks, cluster)).await);
+}
+
+/// Stores a running task as done, because its last step ends the agent. If that step fails, the
+/// task's real end replaces this copy.
+pub async fn store_as_done(tasks: &TaskStore, cluster: &Cluster, task: &TaskContext) {
+    if cluster.level() < Level::TWO {
+        return;
+    }
+    let storing = async {
+        // Otherwise the task's beginning could be stored afterwards.
+        flush(tasks, cluster).await?;
+        cluster.txn(task.stored(Some(&Ok(None))).put(Txn::new())).await
+    };
+    if !matches!(tokio::time::timeout(RETRY_AFTER, storing).await, Ok(Ok(_))) {
+        tracing::warn!("cannot store the task's end, so it may be listed as interrupted");
+    }
 }
 
 /// Runs for the agent's life.
