@@ -200,12 +200,13 @@ pub(super) async fn depart(
         return Err(failed);
     }
     let shut_down = guests::shut_down(machine, Guests::WithoutHa, |line| task.log(line)).await;
+    // Before the next check, because a cluster shutdown may begin while this waits.
+    history::store_as_done(&machine.tasks, machine.store.cluster(), task).await;
     if machine.departure.cluster_task().is_some() {
         let cause = "the whole cluster shuts down, and this node powers off with it";
         return Err(Failure::new(Reason::WrongState, cause).into());
     }
     task.log("no HA VM is here any more: the machine goes down".to_owned());
-    history::store_as_done(&machine.tasks, machine.store.cluster(), task).await;
     if let Err(failure) = go_down(kind).await {
         stay(machine, &shut_down).await;
         return Err(failure.into());
