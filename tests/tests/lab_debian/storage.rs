@@ -7,7 +7,7 @@ use crate::site::{Pool, Site, Spec, Vm, plain};
 
 const NODE: u32 = 1;
 const DISK_MIB: u64 = 512;
-/// More than the VM's memory limit, which is the guest's 128 MiB plus about 256 MiB.
+/// More than the VM's memory limit, which is the guest's 128 MiB plus about 304 MiB.
 const LARGE_WRITE_MIB: u64 = 448;
 
 pub(crate) fn thin_disk(site: &mut Site, pool: Pool) -> anyhow::Result<()> {
