@@ -28,7 +28,7 @@ memory = "320MiB"
 tpm = true
 cdrom_bus = "sata"
 cdroms = ["{patterned_disc(lab, "devices.iso")}"]
-{kernel_boot(lab, "pc.address=10.77.0.102/24", "initrd-tpm")}{disks}{nic("e1000")}"""
+{kernel_boot(lab, "pc.address=10.77.0.102/24 iomem=relaxed", "initrd-tpm")}{disks}{nic("e1000")}"""
     with Linux(lab, "devices", document) as guest:
         yield guest
 

@@ -150,15 +150,18 @@ static void screen(void)
     int frame = open_device("/dev/fb0", O_RDWR);
     check(ioctl(open_device("/dev/tty0", O_RDWR), KDSETMODE, KD_GRAPHICS) == 0, "cannot stop the text console");
     check(!ioctl(frame, FBIOGET_VSCREENINFO, &mode) && !ioctl(frame, FBIOGET_FSCREENINFO, &layout), "no video mode");
-    /* Linux 6.1 copies to video memory only what was written through a mapping. */
-    char *pixels = mmap(NULL, layout.line_length * mode.yres, PROT_READ | PROT_WRITE, MAP_SHARED, frame, 0);
-    check(mode.bits_per_pixel == 32 && pixels != MAP_FAILED, "cannot map the frame buffer");
+    /*
+     * /dev/fb0 is a shadow copy, and Linux 6.1 loses the end of a line if it copies while the writer is stalled.
+     * So paint video memory itself, which needs iomem=relaxed, after the console's last copy.
+     */
+    int video = open_device("/sys/class/graphics/fb0/device/resource0", O_RDWR);
+    char *pixels = mmap(NULL, layout.line_length * mode.yres, PROT_READ | PROT_WRITE, MAP_SHARED, video, 0);
+    check(mode.bits_per_pixel == 32 && pixels != MAP_FAILED, "cannot map video memory");
+    sleep(2);
     do {
         uint32_t *line = (uint32_t *)(pixels + steps % mode.yres * layout.line_length);
         for (unsigned x = 0; x < mode.xres; x++)
             line[x] = (steps + 1) * 0x9e3779 & 0xffffff;
-        /* Copies the line now. Linux's timer can copy a page in the middle of a write, and then miss the rest. */
-        fsync(frame);
     } while (step(100));
 }
 
