@@ -252,12 +252,13 @@ pub(super) fn start_from(
     site.wait_ready()
 }
 
-/// No image, device or logical volume remains. A thin pool stays, with the one chunk that it keeps for itself.
+/// No image, device or logical volume remains. A thin pool stays, with its shield and the one chunk that it keeps
+/// for itself.
 fn check_nothing_is_left(site: &Site, driver: Driver) -> anyhow::Result<()> {
     let left = disks(site, driver.pool())?;
     ensure!(left.is_empty(), "the pool still has {left:?}");
     let mut line = "ls /sys/block | grep -E '^(drbd|rbd)'; \
-                    cat /sys/block/*/dm/name | grep ^holdfast | grep -v -e -pool$; \
+                    cat /sys/block/*/dm/name | grep ^holdfast | grep -v -e -pool$ -e -shield$; \
                     dmsetup status | grep '^holdfast.* thin-pool ' | grep -v ' 1/'"
         .to_owned();
     if driver.uses_lvm() {
