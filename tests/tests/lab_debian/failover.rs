@@ -197,6 +197,10 @@ pub(crate) fn power_cuts(site: &mut Site, pool: Pool, count: usize) -> anyhow::R
         count == 1 || median <= host_time(MEDIAN_LIMIT),
         "the median failover took {median:.1?}"
     );
+    // A node that was fenced three times is quarantined, and the next scenario's HA VM would start elsewhere.
+    for node in site.lab.numbers() {
+        site.lab.ctl(1, &["node", "resume", &format!("node{node}")])?;
+    }
     site.finish(&vm)
 }
 
@@ -233,6 +237,7 @@ pub(crate) fn paused_owner(site: &mut Site) -> anyhow::Result<()> {
     const OWNER: u32 = 3;
     power_cycle(site, OWNER, true)?;
     let mut vm = site.start(Pool::Nfs, ha("web"), OWNER)?;
+    ensure!(site.lab.owner(1, vm.name())? == OWNER, "{} started on another node", vm.name());
     let watcher = site.lab.roles(vm.name(), false)?.watcher;
     let synced = site.wait_writes(&vm, 5)?;
     site.lab.pause(OWNER)?;
