@@ -151,9 +151,10 @@ class Node:
         return {**inherited, **{key: str(value) for key, value in own.items()}}
 
     def ctl(self, *args, stdin=None, check=True, limit=LIMIT):
+        # `vm log` prints a guest's bytes as they are.
         ran = subprocess.run(
             [PROGRAMS / "clusterctl", *map(str, args)], input=stdin or "", text=True, capture_output=True,
-            env=self.environment(), cwd=self.folder, timeout=limit)
+            errors="replace", env=self.environment(), cwd=self.folder, timeout=limit)
         assert not check or ran.returncode == 0, f"clusterctl {args}: {ran.stdout}{ran.stderr}"
         return ran
 

@@ -113,7 +113,8 @@ def test_secure_boot_enrols_keys_and_protects_the_variables(machines, is_on, ver
 
 
 def test_a_vm_gets_a_cloud_init_disk_that_mtools_reads(machines):
-    with started(machines, "cloud", '[cloud_init]\nhostname = "shop"\nuser_data = "#!/bin/sh\\necho hello"'):
+    with started(machines, "cloud", '[cloud_init]\nhostname = "shop"\nuser_data = "#!/bin/sh\\necho hello"') as vm:
+        vm.prints("ready>")
         files = Path(f"/proc/{process_of(machines.nodes[0], 'vms/cloud')}/fd").iterdir()
         disk = next(file for file in files if "cloud-init" in str(file.resolve()))
         meta, user = (subprocess.check_output(["mtype", "-i", disk, f"::{name}-data"], text=True)
