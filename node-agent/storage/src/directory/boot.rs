@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -13,7 +13,7 @@ use proto_types::{DiskFormat, DiskSpec};
 use serde_json::Value;
 use vmm_core::virtio::{Image, Qcow2Header, open_undelegated};
 
-use super::{Directory, ImageInfo, open_file, read_file};
+use super::{Directory, ImageInfo, open_file, read_file, write_new_file};
 use crate::driver::Volumes;
 use crate::{StorageError, claims};
 
@@ -86,7 +86,7 @@ impl Directory {
         let _ = fs::remove_file(&draft);
         let text = Value::Object(record).to_string();
         let write = || {
-            File::create_new(&draft)?.write_all(text.as_bytes())?;
+            write_new_file(&draft, text.as_bytes())?;
             open_file(&draft)?.sync_all()?;
             fs::rename(&draft, ImageInfo::record_path(self.folder(), name))
         };

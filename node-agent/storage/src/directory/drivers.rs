@@ -11,6 +11,7 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use proto_types::record::{PoolKind, PoolRecord};
 use proto_types::{Name, NodeId};
+use vmm_core::virtio::open_undelegated;
 
 use super::{Directory, open_file, read_file, sync_folder};
 use crate::StorageError;
@@ -147,13 +148,10 @@ pub(crate) fn read_marker(folder: &Path) -> Result<Option<String>, StorageError>
 
 fn write_marker(folder: &Path, name: &Name) -> Result<(), StorageError> {
     let marker = folder.join(MARKER);
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o644)
-        .open(&marker)
-        .map_err(StorageError::io("creating", &marker))?;
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(0o644);
+    let mut file =
+        open_undelegated(&options, &marker).map_err(StorageError::io("creating", &marker))?;
     let written = file.write_all(format!("{name}\n").as_bytes()).and_then(|()| file.sync_all());
     written.map_err(StorageError::io("writing", &marker))?;
     sync_folder(folder)

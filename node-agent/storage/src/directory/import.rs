@@ -15,7 +15,7 @@ use vmm_core::virtio::{Image, open_undelegated};
 use super::discard::Origin;
 use super::staged::Staged;
 use super::transit::Mark;
-use super::{Directory, open_file, qcow2, read_file, sparse, sync_folder};
+use super::{Directory, open_file, qcow2, read_file, sparse, sync_folder, write_new_file};
 use crate::driver::Sequel;
 use crate::{Content, Creator, ImageKind, StorageError};
 
@@ -116,7 +116,7 @@ impl ImageInfo {
         let text = serde_json::to_vec(self).unwrap_or_default();
         // After a power cut, an undo recognizes the image by this record.
         let sync = |()| self.origin.map_or(Ok(()), |_| open_file(&draft)?.sync_all());
-        fs::write(&draft, text)
+        write_new_file(&draft, &text)
             .and_then(sync)
             .and_then(|()| fs::rename(&draft, &path))
             .map_err(StorageError::io("writing", &path))

@@ -20,7 +20,7 @@ mod unfinished;
 mod variables;
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{Read, Write};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -234,6 +234,12 @@ fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
     let mut content = Vec::new();
     open_file(path)?.read_to_end(&mut content)?;
     Ok(content)
+}
+
+/// Creates a file that must not exist. Unlike [`File::create_new`] it takes no NFS delegation: one for
+/// writing outlasts the close and a rename, and would block even readers if this node died.
+fn write_new_file(path: &Path, content: &[u8]) -> std::io::Result<()> {
+    open_undelegated(File::options().write(true).create_new(true), path)?.write_all(content)
 }
 
 /// Makes the names in a folder durable.
