@@ -12,16 +12,27 @@ use crate::site::{Pool, Site};
 pub(super) fn report(site: &mut Site, is_leader: bool) -> anyhow::Result<()> {
     let mut subject = Subject::start(site, Pool::Replicated)?;
     let mut cuts: Vec<Steps> = Vec::new();
-    for _ in 0..setting("HOLDFAST_OUTAGES_CUTS", 10)? {
+    let wanted = usize::try_from(setting("HOLDFAST_OUTAGES_CUTS", 10)?)?;
+    let mut repeated = 0;
+    while cuts.len() < wanted {
         failover::assign_roles(site, &subject.vm, is_leader)?;
         subject.recover(site)?;
         let (_, steps) =
             failover::time_failure(site, &subject.vm, |site, owner| site.lab.power_off(owner))?;
-        cuts.push(steps);
+        // The leader can change between the choice of roles and the cut.
+        if !is_leader || steps.iter().any(|(step, _)| *step == failover::STEPS[0].0) {
+            cuts.push(steps);
+        } else {
+            repeated += 1;
+            ensure!(repeated <= wanted, "no node logged a new leader after {repeated} cuts");
+        }
         site.wait_new_boot(&mut subject.vm)?;
         subject.recover(site)?;
     }
     let role = if is_leader { "the leader" } else { "a follower" };
+    if repeated > 0 {
+        println!("{repeated} cuts were repeated, because no node logged a new leader");
+    }
     println!("seconds after the power cut of {role}:");
     println!("{:<16} cuts   best median  worst", "step");
     for (step, text) in failover::STEPS {
