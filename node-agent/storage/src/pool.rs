@@ -95,6 +95,12 @@ impl Pool {
         self.volumes.existing_as(image, used_as)
     }
 
+    /// The SHA-256 in an image's record, unless the image has changed since.
+    #[must_use]
+    pub fn digest(&self, image: &str) -> Option<String> {
+        self.volumes.digest(image)
+    }
+
     /// The path of a raw disk, made (sparse, zeroed, durable) if it is not there.
     ///
     /// # Errors

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use tests::lab::cluster::Roles;
-use tests::lab::debian::SERVER;
 use tests::lab::handover::Start;
 use tests::lab::slowdown::host_time;
 use tests::lab::wait_until;
@@ -179,21 +178,9 @@ pub(crate) fn check_recovery(site: &Site, vm: &mut Vm, failure: &Failure) -> any
     Ok(())
 }
 
-/// A write delegation on a VM's disk or its record would hold up a failover for the NFS server's lease.
-fn check_no_write_delegation(site: &Site, vm: &Vm) -> anyhow::Result<()> {
-    let states = site.sh(SERVER, "cat /proc/fs/nfsd/clients/*/states")?;
-    ensure!(states.contains(vm.name()), "the server does not list the open disk: {states}");
-    let is_held = |line: &str| line.contains("type: deleg, access: w") && line.contains(vm.name());
-    ensure!(!states.lines().any(is_held), "a node holds a write delegation: {states}");
-    Ok(())
-}
-
 /// Cuts the owner's power `count` times. Every second time, the owner is also the leader.
 pub(crate) fn power_cuts(site: &mut Site, pool: Pool, count: usize) -> anyhow::Result<()> {
     let mut vm = site.start(pool, ha("web"), 1)?;
-    if matches!(pool, Pool::Nfs | Pool::SharedDir) {
-        check_no_write_delegation(site, &vm)?;
-    }
     let mut times = Vec::new();
     for round in 0..count {
         assign_roles(site, &vm, round % 2 == 1)?;

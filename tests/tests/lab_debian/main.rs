@@ -3,6 +3,7 @@
 //! there. `HOLDFAST_SCENARIOS` selects scenarios by parts of their names.
 
 mod conformance;
+mod delegations;
 mod failover;
 mod growing;
 mod lab_install;
@@ -78,6 +79,7 @@ fn full_debian_13() -> anyhow::Result<()> {
         LEASE_MS,
         &[
             ("node-check", operations::node_check),
+            ("delegations", delegations::declined_and_recalled),
             ("failover-median-nfs", |site| failover::power_cuts(site, Pool::Nfs, 5)),
             ("migration-shared-dir", |site| operations::migration(site, Pool::SharedDir)),
             ("failover-shared-dir", |site| failover::power_cuts(site, Pool::SharedDir, 1)),

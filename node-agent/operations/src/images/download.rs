@@ -5,6 +5,7 @@ use std::io::Read as _;
 
 use proto::{Reason, parse_image, v1};
 use ring::digest::Context;
+use vmm_core::virtio::open_undelegated;
 
 use super::catalogue::{Catalogue, Published};
 use super::checksum::Checksum;
@@ -94,7 +95,8 @@ fn has_checksum(
     expected: &Checksum,
     progress: &Progress,
 ) -> Result<bool, Failure> {
-    let mut file = File::open(destination.pool.existing(&image.name)?).map_err(io_failure)?;
+    let path = destination.pool.existing(&image.name)?;
+    let mut file = open_undelegated(File::options().read(true), &path).map_err(io_failure)?;
     let (mut digest, mut buffer) = (Context::new(expected.algorithm()), vec![0_u8; 1 << 20]);
     let mut done = 0;
     loop {

@@ -6,7 +6,7 @@
 //! node can be given one. A client cannot be told to return a delegation on an open file. So the
 //! next node opens and closes the file now and then, and the server recalls the delegation.
 //!
-//! Never reads, writes or locks these files.
+//! Never reads, writes or locks the images themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -94,6 +94,8 @@ fn open_each(record: &PoolRecord, images: &Images) {
     let Ok(pool) = Pool::open(record) else { return };
     for (name, written) in images {
         let Ok(path) = pool.existing(name) else { continue };
+        // A failover reads the image's record too.
+        let _ = pool.digest(name);
         // The same access as a failover needs: only an open for writing recalls a read delegation.
         if let Err(error) = open_undelegated(File::options().read(true).write(*written), &path) {
             tracing::debug!(path = %path.display(), "cannot recall delegations: {error}");

@@ -6,6 +6,7 @@ use std::io::{self, Read, Seek};
 use proto::record::PoolKind;
 use proto::{ByteSize, Reason, parse_image};
 use ring::digest::{Context, SHA256};
+use vmm_core::virtio::open_undelegated;
 
 use super::plan::{Plan, Source};
 use crate::documents::image_locks::check_unlocked;
@@ -119,7 +120,8 @@ impl Media<'_> {
         if !raw || must_import {
             let path =
                 pools.existing_as(image, if raw { ImageKind::Disk } else { ImageKind::Qcow2 })?;
-            let file = File::open(&path).map_err(StorageError::io("opening", &path))?;
+            let file = open_undelegated(File::options().read(true), &path)
+                .map_err(StorageError::io("opening", &path))?;
             let input = Input::of_file(image, file)?;
             let wanted = Wanted { raw, ..self.wanted() };
             return self
