@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use tests::lab::debian::SERVER;
-use tests::lab::slowdown::host_time;
 use tests::lab::wait_until;
 
 use crate::site::{LIMIT, Pool, Site, ha, plain};
@@ -36,7 +35,7 @@ pub(crate) fn declined_and_recalled(site: &mut Site) -> anyhow::Result<()> {
         site.sh(1, &format!("test -f {record} && : 3<>{record}"))?;
         Ok(!held(site, vm.name())?.is_empty())
     })?;
-    wait_until(host_time(RECALL_LIMIT), "the delegation is recalled", || {
+    wait_until(RECALL_LIMIT, "the delegation is recalled", || {
         Ok(held(site, vm.name())?.is_empty())
     })?;
     site.finish(&vm)
