@@ -4,9 +4,8 @@
 
 import { createHash } from "node:crypto";
 import { cpSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { basename, dirname, join, resolve } from "node:path";
+import { basename, join, resolve } from "node:path";
 import process from "node:process";
-import { fileURLToPath } from "node:url";
 import { gzipSync } from "node:zlib";
 import { build } from "esbuild";
 
@@ -23,7 +22,7 @@ const LIBRARIES = {
   xterm: ["@xterm/xterm", "@xterm/addon-fit"],
 };
 
-const root = dirname(fileURLToPath(import.meta.url));
+const root = import.meta.dirname;
 const out = process.argv[2] ? resolve(process.argv[2]) : join(root, "dist");
 const read = (...path) => readFileSync(join(root, ...path), "utf8");
 const common = {
