@@ -248,11 +248,14 @@ impl Identity {
         for ca in cas {
             roots.add(ca).map_err(|error| bad(&ca_path, error.to_string()))?;
         }
-        let mut config =
-            rustls::ClientConfig::builder_with_protocol_versions(&[&rustls::version::TLS13])
-                .with_root_certificates(roots)
-                .with_client_auth_cert(chain, key)
-                .map_err(|error| bad(&key_path, error.to_string()))?;
+        #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
+        let provider = rustls::crypto::ring::default_provider();
+        let mut config = rustls::ClientConfig::builder_with_provider(provider.into())
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(|error| bad(&certificate_path, error.to_string()))?
+            .with_root_certificates(roots)
+            .with_client_auth_cert(chain, key)
+            .map_err(|error| bad(&key_path, error.to_string()))?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         let addresses = context.addresses.clone().into();
         Ok(Self { tls: TlsConnector::from(Arc::new(config)), cluster_id, server_name, addresses })

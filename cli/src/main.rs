@@ -44,6 +44,7 @@ fn main() -> ExitCode {
 
 fn run(cli: Cli) -> Result<(), Failure> {
     // A second installation in one process is the only way this fails; there is none.
+    #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

@@ -39,6 +39,7 @@
 mod cluster;
 mod config;
 mod consensus;
+mod decode;
 mod error;
 pub mod host;
 mod identity;

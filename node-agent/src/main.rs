@@ -127,6 +127,7 @@ fn run(flags: &Flags, work: impl FnOnce(Config) -> anyhow::Result<()>) -> ExitCo
     let ended = Config::load(flags).map_err(anyhow::Error::from).and_then(|config| {
         node_agent::telemetry::install(&config.log);
         // Fails only if a provider was installed before, which is as good.
+        #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
         drop(rustls::crypto::ring::default_provider().install_default());
         node_agent::witness::allocator_gives_back(give_back);
         work(config)

@@ -7,8 +7,7 @@
 //!
 //! What a member gets from the leader:
 //!
-//! - heartbeats by the clock, at the first tick after the interval: half a tick later on average. They also
-//!   confirm the leadership that nodes' leases rest on;
+//! - heartbeats by the clock. They also confirm the leadership that nodes' leases rest on;
 //! - for each batch of writes, the entries, and how far the log is committed once a quorum has them,
 //!   which gets no answer.
 //!
@@ -84,17 +83,12 @@ impl Shape {
         self.voters + self.learners
     }
 
-    /// Raft's clock, by which heartbeats go out: 13/64 of their interval, whole milliseconds.
-    fn tick_s(&self) -> f64 {
-        (self.heartbeat_s * 1000.0 * 13.0 / 64.0).floor() / 1000.0
-    }
-
     /// Between the leader and one learner, a second.
     #[must_use]
     pub fn exchange(&self) -> Exchange {
         let batches = self.writes / self.batch.max(1.0);
         Exchange {
-            heartbeats: 1.0 / (self.heartbeat_s + self.tick_s() / 2.0),
+            heartbeats: 1.0 / self.heartbeat_s,
             entries: batches,
             commits: batches,
             leases: 1.0 / self.lease_every_s,
@@ -134,12 +128,11 @@ impl Shape {
         let (shortest, longest) = self.election_s;
         let left = (self.voters - 1.0).max(1.0);
         let first = shortest + (longest - shortest) / (left + 1.0);
-        let tick = self.tick_s();
         // Pre-vote, vote, and the entry that opens the term.
         let votes = 3.0 * self.round_s;
         let best = longest + shortest - self.heartbeat_s + votes;
-        let mean = longest + first - self.heartbeat_s / 2.0 + tick / 2.0 + votes;
-        let worst = longest + longest + tick + votes;
+        let mean = longest + first - self.heartbeat_s / 2.0 + votes;
+        let worst = longest + longest + votes;
         Failover { write_s: (best, mean, worst), verdict_s: worst + self.lease_s }
     }
 }

@@ -100,7 +100,7 @@ impl WriteGate {
     pub fn renew(&self, deadline_ns: u64) -> bool {
         let deadline_ns = deadline_ns.max(CLOSED + 1);
         self.deadline_ns
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |current| {
+            .try_update(Ordering::AcqRel, Ordering::Acquire, |current| {
                 (current != CLOSED).then_some(deadline_ns)
             })
             .inspect(|_| self.changes.notify())
@@ -111,12 +111,10 @@ impl WriteGate {
     /// that it undoes no [`Self::renew`] beside it. False if the gate is closed or the deadline has
     /// passed: then it is too late. A gate without a deadline keeps having none.
     pub fn raise(&self, deadline_ns: u64, now_ns: u64) -> bool {
-        let raised =
-            self.deadline_ns.fetch_update(Ordering::AcqRel, Ordering::Acquire, |current| {
-                let holds = current != CLOSED && current != NO_DEADLINE && now_ns < current;
-                (holds && deadline_ns > current && deadline_ns != NO_DEADLINE)
-                    .then_some(deadline_ns)
-            });
+        let raised = self.deadline_ns.try_update(Ordering::AcqRel, Ordering::Acquire, |current| {
+            let holds = current != CLOSED && current != NO_DEADLINE && now_ns < current;
+            (holds && deadline_ns > current && deadline_ns != NO_DEADLINE).then_some(deadline_ns)
+        });
         match raised {
             Ok(_) | Err(NO_DEADLINE) => true,
             Err(current) => current != CLOSED && now_ns < current,

@@ -8,6 +8,7 @@ mod affinity;
 pub mod boot;
 pub mod bus;
 pub mod cpuid;
+mod decode;
 mod flash;
 pub mod gate;
 pub mod interrupt;

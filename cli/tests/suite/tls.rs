@@ -51,12 +51,17 @@ impl Cluster {
 
 /// A TLS listener of `cluster` as `server`, in front of the mock.
 fn listen(mock: &Mock, cluster: &Cluster, server: &Issued) -> SocketAddr {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
     roots.add(cluster.ca.der().clone()).unwrap();
-    let verifier = WebPkiClientVerifier::builder(roots.into()).build().unwrap();
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())
+        .build()
+        .unwrap();
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(server.key.serialize_der()));
-    let mut config = ServerConfig::builder_with_protocol_versions(&[&rustls::version::TLS13])
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .unwrap()
         .with_client_cert_verifier(verifier)
         .with_single_cert(vec![server.certificate.der().clone()], key)
         .unwrap();

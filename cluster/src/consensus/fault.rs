@@ -1,7 +1,7 @@
 //! What openraft takes for granted of the entries that a leader sends. Where it does not hold, this
 //! member's log, and then its state, would become another one than everybody else's.
 //!
-//! Not only a broken member sends such entries: openraft may still read its log for a follower while it
+//! Not only a broken member sends such entries: the openraft of release 0.2 may still read its log for a follower while it
 //! cuts that log off, and may say of a former leadership's entries how far a later one has committed.
 
 use std::cmp::Ordering;

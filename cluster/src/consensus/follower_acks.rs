@@ -1,9 +1,8 @@
 //! What the other members have answered this leader, by its own count.
 //!
 //! Leases and linearizable reads rest on a quorum's answers to what was sent after they were asked
-//! for. openraft counts an answer to log entries also for messages that were sent after these and only
-//! said how far the log is committed. So a leader that stood still, and was replaced meanwhile, could
-//! find old answers when it wakes up, and take them for new ones.
+//! for. This count does not depend on how openraft matches answers to requests: a leader that stood still,
+//! and was replaced meanwhile, must not take the old answers that it finds for new ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};

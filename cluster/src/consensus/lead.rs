@@ -35,18 +35,13 @@ pub(crate) fn look<T>(raft: &Raft, see: impl FnOnce(&Metrics) -> T) -> T {
 }
 
 /// Calls `see` with Raft's state now and whenever there is another leader, vote or membership, or
-/// Raft has failed; until it is gone. (All of its state changes with each tick.)
+/// Raft has failed; until it is gone. (All of its state changes with each heartbeat.)
 pub(crate) async fn watch_metrics(raft: Raft, mut see: impl FnMut(&Metrics)) {
     let (mut news, mut metrics) = (raft.server_metrics(), raft.metrics());
     loop {
         let now = metrics.borrow_watched().clone();
         // The news come a moment before the rest.
-        let is_whole = {
-            let told = news.borrow_watched();
-            (now.state, now.current_leader) == (told.state, told.current_leader)
-                && now.vote == told.vote
-                && now.membership_config.log_id() == told.membership_config.log_id()
-        };
+        let is_whole = has_news_of(&now, &news.borrow_watched());
         if !is_whole && now.running_state.is_ok() {
             if metrics.changed().await.is_err() {
                 return;
@@ -57,11 +52,23 @@ pub(crate) async fn watch_metrics(raft: Raft, mut see: impl FnMut(&Metrics)) {
         if now.running_state.is_err() {
             return;
         }
-        if news.changed().await.is_err() {
-            // Its last word.
-            return see(&current_metrics(&raft));
+        // On a follower, the news also change with each message from the leader.
+        loop {
+            if news.changed().await.is_err() {
+                // Its last word.
+                return see(&current_metrics(&raft));
+            }
+            if !has_news_of(&now, &news.borrow_watched()) {
+                break;
+            }
         }
     }
+}
+
+fn has_news_of(now: &Metrics, told: &openraft::metrics::RaftServerMetrics<TypeConfig>) -> bool {
+    (now.state, now.current_leader) == (told.state, told.current_leader)
+        && now.vote == told.vote
+        && now.membership_config.log_id() == told.membership_config.log_id()
 }
 
 /// Why Raft stopped, if it did.
@@ -191,7 +198,7 @@ pub(crate) async fn propose_all(
     }
     let mut answers = Vec::with_capacity(count);
     let proposing = async {
-        match raft.client_write_many(commands).await {
+        match raft.client_write_many(commands, openraft::raft::WriteOption::default()).await {
             Ok(mut written) => {
                 while let Some(one) = written.next().await {
                     answers.push(proposed(one));
@@ -290,7 +297,7 @@ pub(crate) fn member_count(metrics: &Metrics) -> usize {
     metrics.membership_config.membership().nodes().count()
 }
 
-/// Time since this leader sent what another member last answered. A [late](super::late_heartbeat) answer looks newer.
+/// Time since this leader sent what another member last answered.
 pub(crate) fn contact_ms(metrics: &Metrics, member: u64) -> Option<u64> {
     let acked = metrics.heartbeat.as_ref()?.get(&member)?.as_ref()?;
     u64::try_from(acked.elapsed().as_millis()).ok()

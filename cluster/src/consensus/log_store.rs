@@ -22,7 +22,7 @@ const PURGED: &[u8] = b"purged";
 
 /// How much one message to a follower carries at most (at least one entry), bytes.
 const MESSAGE_BYTES: usize = 4 << 20;
-/// The same for one that does not follow on the message before. A new leader finds the end of each member's log by
+/// The same for one that does not follow on the message before. A new leader may have to find the end of a member's log by
 /// bisection, and openraft fills every such probe with entries that the member most likely has.
 const PROBE_BYTES: usize = 4 << 10;
 

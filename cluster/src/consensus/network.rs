@@ -16,8 +16,8 @@ use openraft::OptionalSend;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use proto_internal::v1::raft_client::RaftClient;
 use proto_internal::v1::{RaftMessage, RenewRequest, SnapshotChunk};
@@ -30,11 +30,10 @@ use super::ack_policy::Owed;
 use super::encoding::{self, Encoded, from_message, to_message};
 use super::first_heartbeats::Interim;
 use super::follower_acks::{Answered, Sent};
-use super::late_heartbeat::InFlight;
+use super::messages::{AppendResponse, Candidacy};
 use super::reachability::{Failure, REPORTED, Reachability, Report};
 use super::snapshot::{Outgoing, SnapshotData};
-use super::stuck::until_stuck;
-use super::types::{LogId, MemberNode, Snapshot, TypeConfig, Vote};
+use super::types::{MemberNode, Snapshot, TypeConfig, Vote};
 use super::unreachable_peers::Away;
 use super::wire::{Forward, Forwarded};
 use crate::host::{Host, blocking};
@@ -282,7 +281,6 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             client: self.peers.dedicated(target).map(raft_client),
             append_limit: self.append_limit,
             peer: Peer { id: target, peers: self.peers.clone(), removed: self.removed.clone() },
-            heartbeat: InFlight::none(),
             interim: None,
         }
     }
@@ -304,7 +302,6 @@ pub(crate) struct Link {
     client: Option<RaftClient<Channel>>,
     append_limit: Duration,
     peer: Peer,
-    heartbeat: InFlight<(Vote, Option<LogId>), Rpc<AppendEntriesResponse<TypeConfig>>>,
     interim: Option<Interim>,
 }
 
@@ -376,9 +373,9 @@ impl Peer {
         also: Option<RaftClient<Channel>>,
         rpc: AppendEntriesRequest<TypeConfig>,
         limit: Duration,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    ) -> Rpc<AppendResponse> {
         let sent = self.peers.answered.send(rpc.vote.leader_id.term);
-        let answer: AppendEntriesResponse<TypeConfig> = self
+        let answer: AppendResponse = self
             .unary(client, &rpc, limit, |mut client, message| async move {
                 let Some(mut also) = also else { return client.append_once(message).await };
                 let first = std::pin::pin!(also.append_once(message.clone()));
@@ -386,7 +383,7 @@ impl Peer {
                 futures::future::select_ok([first, second]).await.map(|(answer, _)| answer)
             })
             .await?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(answer, AppendResponse::HigherVote(_)) {
             self.peers.answered.note(self.id, sent);
         }
         Ok(answer)
@@ -472,45 +469,43 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let (peer, client, limit) = (self.peer.clone(), self.client()?, self.append_limit);
-        if !rpc.entries.is_empty() {
-            return peer.append(client, None, rpc, limit).await;
-        }
-        // The next heartbeat replaces this one before it times out, which would mark the member as away.
-        let key = (rpc.vote, rpc.prev_log_id);
-        let also = self.interim.as_mut().and_then(Interim::client);
-        self.heartbeat.answer(key, limit, peer.append(client, also, rpc, 2 * limit).boxed()).await
+        let (prev, last) = (rpc.prev_log_id, rpc.last_log_id());
+        let answer = if rpc.entries.is_empty() {
+            // openraft sends the next heartbeat only after this one has ended. So it is abandoned early, without
+            // the timeout that would mark the member as away.
+            let also = self.interim.as_mut().and_then(Interim::client);
+            let answer =
+                tokio::time::timeout(limit, peer.append(client, also, rpc, 2 * limit)).await;
+            answer.map_err(|_| unreachable(format!("{REPORTED}: no answer in time")))??
+        } else {
+            peer.append(client, None, rpc, limit).await?
+        };
+        answer.into_result(prev, last).ok_or_else(|| {
+            unreachable("the peer reported a conflict for a request without a previous log entry")
+        })
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> Pin<
-        Box<
-            dyn Future<Output = Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
-                + Send
-                + 's,
-        >,
-    >
+    ) -> Pin<Box<dyn Future<Output = Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>> + Send + 's>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // After a failure openraft holds the next request back for a while. A connection that is
-            // opened before it is there would be dialled without a pause as long as it is refused.
-            let mut input = until_stuck(input).fuse();
+            // The connection is opened only once there is a request for it.
+            let mut input = input.fuse();
             let Some(first) = input.next().await else {
                 return Ok(futures::stream::empty().boxed());
             };
             // A heartbeat comes as a stream of one request.
             let second = input.next().now_or_never();
             if let Some(None) = second {
-                let (prev, last) = (first.prev_log_id, first.entries.last().map(|e| e.log_id));
                 let answer = self.append_entries(first, option).await?;
-                let answer = as_of_a_stream(answer, prev, last);
-                return Ok(futures::stream::iter([answer]).boxed());
+                return Ok(futures::stream::iter([Ok(answer)]).boxed());
             }
             let begun = std::iter::once(first).chain(second.flatten());
             let input = futures::stream::iter(begun).chain(input);
@@ -545,7 +540,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
                         return None;
                     }
                     let answer = next_answer(&mut answers, &unanswered, limit).await;
-                    let item: Rpc<StreamAppendResult<TypeConfig>> = match answer {
+                    let item: Rpc<AppendResult<TypeConfig>> = match answer {
                         Ok(None) => return None,
                         Ok(Some(message)) => from_message(&message).map_err(unreachable),
                         Err(status) => Err(peer.failed(&status)),
@@ -570,6 +565,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        let rpc = Candidacy::from(rpc);
         self.electoral(&rpc, option.soft_ttl(), |mut client, m| async move { client.vote(m).await })
             .await
     }
@@ -579,11 +575,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.electoral(
-            &rpc,
-            option.soft_ttl(),
-            |mut client, m| async move { client.pre_vote(m).await },
-        )
+        self.electoral(&Candidacy::from(rpc), option.soft_ttl(), |mut client, m| async move {
+            client.pre_vote(m).await
+        })
         .await
     }
 
@@ -623,27 +617,6 @@ impl RaftNetworkV2<TypeConfig> for Link {
             }
         }
     }
-}
-
-/// The answer to one request as a stream of them has it; `prev` and `last` are the request's log ids.
-fn as_of_a_stream(
-    answer: AppendEntriesResponse<TypeConfig>,
-    prev: Option<LogId>,
-    last: Option<LogId>,
-) -> Rpc<StreamAppendResult<TypeConfig>> {
-    Ok(match answer {
-        AppendEntriesResponse::Success => Ok(last.or(prev)),
-        AppendEntriesResponse::PartialSuccess(matching) => Ok(matching),
-        AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
-        AppendEntriesResponse::Conflict => {
-            let conflict = prev.ok_or_else(|| {
-                unreachable(
-                    "the peer reported a conflict for a request without a previous log entry",
-                )
-            })?;
-            Err(StreamAppendError::Conflict(conflict))
-        }
-    })
 }
 
 /// The requests of a stream that an answer is owed to, in their order.

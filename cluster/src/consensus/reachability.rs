@@ -26,8 +26,8 @@ const INTERMITTENT: u32 = 8;
 /// those itself, once for each outage.
 #[must_use]
 pub fn is_repeated_peer_warning(message: &str) -> bool {
-    // The last two are requests that openraft abandoned.
-    [REPORTED, "timeout while requesting ", "failed to send a heartbeat"]
+    // The last two are requests that took longer than openraft expects.
+    [REPORTED, "timeout while requesting ", "heartbeat failed; until"]
         .iter()
         .any(|words| message.contains(words))
 }
@@ -35,7 +35,7 @@ pub fn is_repeated_peer_warning(message: &str) -> bool {
 /// How a request failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// openraft stopped waiting for it.
+    /// Its sender stopped waiting for it.
     Abandoned,
     /// The connection failed or timed out.
     Transport,

@@ -2,6 +2,8 @@
 //!
 //! The cluster keeps only a hash of the secret ([`TokenRecord`], under `priv/tokens/ID`).
 
+use std::convert::Infallible;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use proto_types::record::Unknown;
@@ -72,8 +74,10 @@ impl Token {
     }
 
     /// As text for people to carry.
-    pub(crate) fn encode(&self) -> Result<String, postcard::Error> {
-        Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(postcard::to_stdvec(self)?)))
+    pub(crate) fn encode(
+        &self,
+    ) -> Result<String, postcard::SerializerError<Infallible, Infallible>> {
+        Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(postcard::to_vec(self)?)))
     }
 
     /// From text. The message says what is wrong with it.

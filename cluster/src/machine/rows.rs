@@ -137,18 +137,17 @@ pub(super) fn number(read: &impl Read, name: &[u8]) -> io::Result<u64> {
 
 /// Encodes a row.
 pub(crate) fn encode<T: Serialize>(row: &T) -> io::Result<Vec<u8>> {
-    postcard::to_stdvec(row).map_err(|error| damaged(&error.to_string()))
+    postcard::to_vec(row).map_err(|error| damaged(&error.to_string()))
 }
 
 /// Decodes a row in Versions up to its value.
 pub(crate) fn decode_head(bytes: &[u8]) -> io::Result<VersionHead> {
-    let head = postcard::take_from_bytes(bytes).map_err(|error| damaged(&error.to_string()))?;
-    Ok(head.0)
+    crate::decode::first(bytes).map_err(|reason| damaged(&reason))
 }
 
 /// Decodes a row.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    postcard::from_bytes(bytes).map_err(|error| damaged(&error.to_string()))
+    crate::decode::first(bytes).map_err(|reason| damaged(&reason))
 }
 
 pub(super) fn damaged(detail: &str) -> io::Error {

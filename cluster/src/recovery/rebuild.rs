@@ -10,9 +10,9 @@
 //! # Why its id may stay
 //!
 //! Raft counts on a voter to keep its log and its votes. So before anything is given up here, the
-//! others commit an entry, in a term T, by which this node has no vote: a majority of those who
-//! voted until then, without its help. Whatever was committed with its help is in their logs before
-//! that entry.
+//! others commit an entry, in a term T, by which this node has no vote. Those who store it
+//! overlap every majority of the voters until then, without this node. Whatever was committed with its
+//! help is in their logs before that entry.
 //!
 //! That alone is not enough. Whoever was cut off before still counts this node as a voter, perhaps
 //! by a membership that is long superseded: of the voters A, B and C, C fell silent and D took its

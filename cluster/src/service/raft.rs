@@ -14,8 +14,9 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::consensus::{
-    AppendRequest, Forward, Metrics, Owed, Snapshot, SnapshotData, SnapshotFile, SnapshotMeta,
-    Vote, begins_a_term, encoding, fault, from_message, lacks_committed, lead, rebuild, to_message,
+    AppendRequest, AppendResponse, Candidacy, Forward, Metrics, Owed, Snapshot, SnapshotData,
+    SnapshotFile, SnapshotMeta, Vote, begins_a_term, encoding, fault, from_message,
+    lacks_committed, lead, rebuild, to_message,
 };
 use crate::host::blocking;
 use crate::membership::check_described;
@@ -197,8 +198,16 @@ impl RaftApi for RaftService {
         if !has_room(&self.node, &request) {
             return Err(no_room());
         }
+        let last = request.last_log_id();
         let answer = self.node.raft().append_entries(request).await.map_err(failed)?;
-        Ok(Response::new(to_message(&answer)?))
+        // openraft answers a heartbeat without waiting for the disk. A member whose disk hangs must count as
+        // silent, or it would keep its vote and stand in for a working voter when another one is removed.
+        if answer.is_ok()
+            && self.node.db().unsynced_for() > self.node.config().timings.silence_limit()
+        {
+            return Err(Status::unavailable("this node's disk does not complete its writes"));
+        }
+        Ok(Response::new(to_message(&AppendResponse::of(answer, last))?))
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
@@ -207,7 +216,8 @@ impl RaftApi for RaftService {
         if self.node.db().disk_exhausted() {
             self.room()?;
         }
-        let vote = from_message(request.get_ref())?;
+        let candidacy: Candidacy = from_message(request.get_ref())?;
+        let vote = candidacy.into_request(lead::look(self.node.raft(), |now| now.vote));
         let answer = self.node.raft().vote(vote).await.map_err(failed)?;
         Ok(Response::new(to_message(&answer)?))
     }
@@ -218,7 +228,8 @@ impl RaftApi for RaftService {
     ) -> Result<Response<RaftMessage>, Status> {
         self.admit(&request)?;
         self.remembers()?;
-        let vote = from_message(request.get_ref())?;
+        let candidacy: Candidacy = from_message(request.get_ref())?;
+        let vote = candidacy.into_request(lead::look(self.node.raft(), |now| now.vote));
         let answer = self.node.raft().pre_vote(vote).await.map_err(failed)?;
         Ok(Response::new(to_message(&answer)?))
     }

@@ -13,6 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, TryLockError};
+use std::time::Duration;
 
 use proto_types::Level;
 use rocksdb::{DB, FlushOptions, WriteBatch};
@@ -182,7 +183,7 @@ impl Db {
     pub(crate) fn log_is_held(&self, bytes: u64) {
         let less = |logged: u64| Some(logged.saturating_sub(bytes));
         // It never fails: there is always a next value.
-        let _ = self.logged.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        let _ = self.logged.try_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 
     /// Bytes of the log since the last snapshot; after an opening, all that there are.
@@ -298,6 +299,11 @@ impl Db {
             options.set_wait(false);
             open.log.flush_cfs_opt(&log_handles(&open.log)?, &options).map_err(io_error)
         })
+    }
+
+    /// How long the oldest entry that is not durable yet has waited for the disk.
+    pub(crate) fn unsynced_for(&self) -> Duration {
+        self.guard().as_ref().map_or(Duration::ZERO, |open| open.unsynced.age())
     }
 
     /// Calls `done` when everything written before is durable.

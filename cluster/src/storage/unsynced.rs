@@ -2,6 +2,9 @@
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// Appends in their order. What one brings may replace what an earlier one brought.
 #[derive(Debug, Default)]
@@ -11,8 +14,8 @@ pub(super) struct Unsynced(Mutex<Appends>);
 struct Appends {
     /// Of all that there were.
     count: u64,
-    /// Those that may not be durable: their numbers, from 1, and the first entry of each.
-    waiting: VecDeque<(u64, u64)>,
+    /// Those that may not be durable: their numbers, from 1, the first entry of each, and when it was written.
+    waiting: VecDeque<(u64, u64, Instant)>,
 }
 
 impl Unsynced {
@@ -25,7 +28,7 @@ impl Unsynced {
         let mut appends = self.lock();
         appends.count += 1;
         let number = appends.count;
-        appends.waiting.push_back((number, first));
+        appends.waiting.push_back((number, first, Instant::now()));
     }
 
     /// How many appends there were: those that a sync which begins now makes durable.
@@ -36,14 +39,19 @@ impl Unsynced {
     /// So many appends, the first ones, are durable.
     pub(super) fn synced(&self, count: u64) {
         let mut appends = self.lock();
-        while appends.waiting.front().is_some_and(|(number, _)| *number <= count) {
+        while appends.waiting.front().is_some_and(|(number, ..)| *number <= count) {
             appends.waiting.pop_front();
         }
     }
 
+    /// How long the oldest append has waited.
+    pub(super) fn age(&self) -> Duration {
+        self.lock().waiting.front().map_or(Duration::ZERO, |(.., written)| written.elapsed())
+    }
+
     /// Whether an entry up to this index may not be durable.
     pub(super) fn reaches(&self, index: u64) -> bool {
-        self.lock().waiting.iter().any(|(_, first)| *first <= index)
+        self.lock().waiting.iter().any(|(_, first, _)| *first <= index)
     }
 }
 

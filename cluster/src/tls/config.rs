@@ -34,6 +34,7 @@ impl TlsError {
 
 /// ring, with ChaCha20-Poly1305 first where the CPU has no instructions for AES.
 pub(super) fn provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
     let mut provider = ring::default_provider();
     if !std::arch::is_x86_feature_detected!("aes") {
         provider.cipher_suites.sort_by_key(|suite| {

@@ -3,13 +3,13 @@
 use std::ffi::OsStr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use fuser::{
-    AccessFlags, BsdFileFlags, Errno as Code, FileHandle, FileType, Filesystem, FopenFlags,
-    Generation, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr,
-    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLseek,
-    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    AccessFlags, Errno as Code, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags,
+    Generation, INodeNo, InitFlags, KernelConfig, LockOwner, Mode, OpenFlags, Owner, RenameFlags,
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, SecurityContext, SetAttr,
+    Whence, WriteFlags, XattrFlags,
 };
 use nix::errno::Errno;
 use tokio::runtime::Handle as Runtime;
@@ -34,7 +34,8 @@ fn code(errno: Errno) -> Code {
 }
 
 fn caller(request: &Request) -> Caller {
-    Caller { uid: request.uid(), pid: request.pid() }
+    // Only an idmapped mount has no caller ID, and this one is never idmapped. It must not count as root.
+    Caller { uid: request.uid().unwrap_or(u32::MAX), pid: request.pid() }
 }
 
 impl Shell {
@@ -158,6 +159,8 @@ impl Filesystem for Shell {
             // An older kernel does without.
             let _ = config.add_capabilities(flag);
         }
+        // The parts of one large write must arrive in order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         // It is not too large.
         let _ = config.set_max_write(1 << 20);
         Ok(())
@@ -207,27 +210,19 @@ impl Filesystem for Shell {
         &self,
         request: &Request,
         inode: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        _mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         handle: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let SetAttr { mode, uid, gid, size, .. } = changes;
         let (tree, caller) = (self.tree.clone(), caller(request));
         self.spawn(async move {
             let changed = async {
                 // Owner, group and mode follow from the path, times from the revision. Who asks
                 // for what is so already is told that it is done; times are kept silently.
                 let owned = uid.is_none_or(|uid| uid == 0) && gid.is_none_or(|gid| gid == 0);
-                let mode = mode.map(|mode| mode & 0o7777);
+                let mode = mode.map(|mode| u32::from(mode.bits()));
                 if !owned || mode.is_some_and(|mode| !names::mode_fits(mode)) {
                     return Err(Errno::EPERM);
                 }
@@ -252,15 +247,18 @@ impl Filesystem for Shell {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        kind: FileType,
+        _mode: Mode,
+        _umask: Mode,
         _rdev: u32,
+        _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (tree, caller, name) = (self.tree.clone(), caller(request), name.to_owned());
         self.spawn(async move {
             let made = async {
-                if mode & libc::S_IFMT != libc::S_IFREG {
+                if kind != FileType::RegularFile {
                     return Err(Errno::EPERM);
                 }
                 let name = names::name(&name)?;
@@ -278,8 +276,10 @@ impl Filesystem for Shell {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
+        _mode: Mode,
+        _umask: Mode,
+        _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let (tree, caller, name) = (self.tree.clone(), caller(request), name.to_owned());
@@ -308,6 +308,8 @@ impl Filesystem for Shell {
         _parent: INodeNo,
         _name: &OsStr,
         _target: &Path,
+        _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         reply.error(Code::EPERM);
@@ -332,6 +334,7 @@ impl Filesystem for Shell {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let (tree, caller) = (self.tree.clone(), caller(request));
@@ -351,7 +354,14 @@ impl Filesystem for Shell {
         });
     }
 
-    fn open(&self, request: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(
+        &self,
+        request: &Request,
+        inode: INodeNo,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        reply: ReplyOpen,
+    ) {
         let (tree, caller) = (self.tree.clone(), caller(request));
         let opening = Opening::of(flags.0);
         self.spawn(async move {
@@ -367,13 +377,16 @@ impl Filesystem for Shell {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
-        flags: i32,
+        _mode: Mode,
+        _umask: Mode,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let (tree, caller, name) = (self.tree.clone(), caller(request), name.to_owned());
-        let opening = Opening::of(flags);
+        let opening = Opening::of(flags.0);
         self.spawn(async move {
             let created = async {
                 let name = names::name(&name)?;
@@ -537,7 +550,7 @@ impl Filesystem for Shell {
             let Ok(Attributes { ttl, attr }) = self.tree.attributes(&state, inode) else {
                 continue;
             };
-            if reply.add(INodeNo(inode), at, &name, &ttl, &attr, GENERATION) {
+            if reply.add(at, &name, &ttl, &attr, GENERATION) {
                 break;
             }
             if name != "." && name != ".." {
@@ -598,8 +611,9 @@ impl Filesystem for Shell {
         _inode: INodeNo,
         _name: &OsStr,
         _value: &[u8],
-        _flags: i32,
+        _flags: XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
         reply.error(Code::ENOTSUP);
@@ -643,7 +657,7 @@ impl Filesystem for Shell {
         _handle: FileHandle,
         _offset: u64,
         _length: u64,
-        _mode: i32,
+        _mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         reply.error(Code::EOPNOTSUPP);
@@ -654,8 +668,8 @@ impl Filesystem for Shell {
         _request: &Request,
         _inode: INodeNo,
         _handle: FileHandle,
-        _offset: i64,
-        _whence: i32,
+        _offset: u64,
+        _whence: Whence,
         reply: ReplyLseek,
     ) {
         // The kernel then does it itself.

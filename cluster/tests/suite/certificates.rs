@@ -159,8 +159,8 @@ fn nodes_change_their_certificates_while_writes_go_on() -> Outcome {
     let client = tokio::runtime::Runtime::new()?;
     // Connections from before the first change.
     let mut early = Vec::new();
-    for on in 0..3 {
-        let address = lab.nodes[on].config.api_address.clone();
+    for node in &lab.nodes {
+        let address = node.config.api_address.clone();
         early.push(client.block_on(connect(&address, &name, &ca, ann.clone()))?);
     }
     let mut seen = Vec::new();
@@ -262,15 +262,15 @@ fn a_renewal_that_fails_is_shown_and_tried_again() -> Outcome {
 fn a_cluster_that_was_off_for_longer_than_its_certificates_last_comes_back() -> Outcome {
     let mut lab = Lab::with(3, short_lives)?;
     let mut last = 0;
-    for on in 0..3 {
-        lab.nodes[on].stop();
+    for node in &mut lab.nodes {
+        node.stop();
     }
     for on in 0..3 {
         last = last.max(parts(&node_papers(&lab, on)?.certificate)?.1);
     }
     lab.wait("all have expired", |_| Ok(now_unix_s() > last))?;
-    for on in 0..3 {
-        lab.nodes[on].start()?;
+    for node in &mut lab.nodes {
+        node.start()?;
     }
     lab.wait("they work again", |lab| {
         lab.nodes[0].run(|c| async move { c.txn(Txn::new().put("again", "1")).await.is_ok() })

@@ -127,6 +127,7 @@ pub(crate) fn client_tls(
 ) -> Outcome<Arc<rustls::ClientConfig>> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca_pem.as_bytes())?)?;
+    #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?

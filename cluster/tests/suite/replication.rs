@@ -305,6 +305,26 @@ fn watched() -> Outcome<(Lab, Vec<Arc<Watched>>)> {
 }
 
 #[test]
+fn a_voter_whose_disk_hangs_does_not_count_when_another_is_removed() -> Outcome {
+    let (lab, hosts) = watched()?;
+    let leader = lab.leader()?;
+    let (hung, healthy) = ((leader + 1) % 3, (leader + 2) % 3);
+    hosts[hung].hangs.store(true, Ordering::SeqCst);
+    let name = lab.nodes[healthy].name.clone();
+    let wait = Duration::from_millis(3 * lab.nodes[hung].config.timings.election_max_ms);
+    let removed = lab.nodes[leader].run(|c| async move {
+        let written = c.txn(Txn::new().put("x", "1")).await;
+        tokio::time::sleep(wait).await;
+        (written, c.remove_node(&name).await)
+    });
+    hosts[hung].hangs.store(false, Ordering::SeqCst);
+    let (written, removed) = removed?;
+    written?;
+    assert!(matches!(removed, Err(MembershipError::QuorumAtRisk { .. })), "{removed:?}");
+    Ok(())
+}
+
+#[test]
 fn a_member_that_is_down_is_not_dialled_without_a_pause() -> Outcome {
     let (mut lab, hosts) = watched()?;
     let leader = lab.leader()?;

@@ -58,6 +58,7 @@ async fn handshake(
     address: &str,
     version: &'static SupportedProtocolVersion,
 ) -> Outcome<std::io::Result<()>> {
+    #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
     let provider = Arc::new(ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[version])?

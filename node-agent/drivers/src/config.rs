@@ -307,7 +307,7 @@ pub struct Log {
 
 impl Default for Log {
     fn default() -> Self {
-        // Of a member that is down openraft complains with each heartbeat, four times a second.
+        // The cluster itself logs each outage of a member, so openraft's warnings about heartbeats add nothing.
         Self {
             filter: "info,openraft=warn,openraft::core::heartbeat=error".to_owned(),
             json: false,

@@ -19,7 +19,7 @@ mod skip;
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::{AsRawFd, FromRawFd};
+use std::os::fd::AsRawFd;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -68,12 +68,11 @@ fn listen() -> Result<()> {
         }
     });
     loop {
-        let accepted = match socket::accept4(listener.as_raw_fd(), flags) {
+        let accepted = match socket::accept4(&listener, flags) {
             Err(nix::Error::ECONNABORTED | nix::Error::EINTR) => continue,
             other => other.context("cannot accept a connection")?,
         };
-        // SAFETY: accept4 has just returned this descriptor, and nothing else owns it.
-        let connection = unsafe { File::from_raw_fd(accepted) };
+        let connection = File::from(accepted);
         thread::spawn(move || serve(&connection));
     }
 }

@@ -72,7 +72,7 @@ fn current_settings(host: &Host, link: &Link, previous: &Previous) -> Interface 
     for route in host.routes_of(&link.ifname).into_iter().filter(|route| route.is_default()) {
         match route.gateway {
             Some(IpAddr::V4(gateway)) => {
-                it.gateway = Some(gateway).filter(|_| !dhcp);
+                it.gateway = (!dhcp).then_some(gateway);
                 it.metric = has_rival.then_some(route.metric.unwrap_or(0));
             }
             Some(IpAddr::V6(gateway)) => it.gateway6 = Some(gateway),

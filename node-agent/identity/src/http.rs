@@ -86,6 +86,7 @@ pub(crate) fn tls_config(ca: Option<&str>) -> Result<ClientConfig, HttpError> {
         };
         return Err(HttpError(text.to_owned()));
     }
+    #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

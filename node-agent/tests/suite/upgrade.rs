@@ -19,6 +19,7 @@ use crate::rig::{Rig, config};
 
 /// The first node of a cluster at level 0.
 async fn first_at_level_0(directory: &Path) -> Rig {
+    #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
     drop(rustls::crypto::ring::default_provider().install_default());
     let web_listen = Some(WebListen::At(([127, 0, 0, 1], free_port()).into()));
     let config = Config { web_listen, ..config(directory) };

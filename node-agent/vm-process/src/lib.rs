@@ -118,7 +118,6 @@ Usage: holdfast-vm FILE        FILE is the launch specification written by the a
        holdfast-vm --version";
 
 /// All of the program. To be called before any thread is made.
-#[must_use]
 pub fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1);
     let (Some(argument), None) = (arguments.next(), arguments.next()) else {

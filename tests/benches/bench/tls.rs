@@ -34,6 +34,7 @@ impl Tls {
         let chain = CertificateDer::pem_slice_iter(certificate.as_bytes());
         let chain = chain.collect::<Result<Vec<_>, _>>().context("the client's certificate")?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).context("the client's key")?;
+        #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
         let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(roots)

@@ -4,7 +4,8 @@
 //! A leads term 1 and renews its lease. C can lead terms 2 and 3, and replaces the voter A by the learner D. The reports
 //! go to term 3. Only the order of events counts, so there is no clock.
 //!
-//! This restates the rules of `cluster/src/node/support.rs`. Not covered: a change that A itself begins.
+//! This restates the rules of `cluster/src/node/support.rs`. Not covered: a change that A itself begins, and one
+//! that needs no joint consensus because all its majorities overlap.
 
 use stateright::{Checker, Model, Property};
 

@@ -67,6 +67,7 @@ fn configs(suite: &rustls::SupportedCipherSuite) -> Option<[Configs; 2]> {
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let peer = Fingerprint::of(&certificate);
 
+    #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
     let mut provider = provider::default_provider();
     provider.cipher_suites = vec![*suite];
     let provider = Arc::new(provider);

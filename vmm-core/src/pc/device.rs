@@ -60,7 +60,7 @@ impl DeviceState {
         version: u16,
         value: &T,
     ) -> Result<Self, DeviceError> {
-        let bytes = postcard::to_stdvec(value).map_err(|error| Self::invalid(device, error))?;
+        let bytes = postcard::to_vec(value).map_err(|error| Self::invalid(device, error))?;
         Ok(Self { version, bytes })
     }
 
@@ -81,7 +81,7 @@ impl DeviceState {
             );
             return Err(Self::invalid(device, reason));
         }
-        match postcard::take_from_bytes(&self.bytes) {
+        match crate::decode::first(&self.bytes) {
             Ok((value, [])) => Ok(value),
             Ok((_, rest)) => Err(Self::invalid(device, format!("{} bytes too many", rest.len()))),
             Err(error) => Err(Self::invalid(device, error)),

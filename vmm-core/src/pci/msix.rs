@@ -151,10 +151,8 @@ impl Msix {
         else {
             return;
         };
-        for (word, chunk) in (offset % ENTRY_BYTES / 4..).zip(data.chunks_exact(4)) {
-            let mut bytes = [0; 4];
-            bytes.copy_from_slice(chunk);
-            self.write_word(index, word, u32::from_le_bytes(bytes));
+        for (word, chunk) in (offset % ENTRY_BYTES / 4..).zip(data.as_chunks().0) {
+            self.write_word(index, word, u32::from_le_bytes(*chunk));
         }
         self.refresh(index);
     }

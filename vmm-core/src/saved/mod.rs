@@ -58,8 +58,8 @@ pub(crate) struct Saved {
 
 impl Saved {
     fn write(&self, file: &File) -> io::Result<()> {
-        let encoded = postcard::to_extend(self, MAGIC.to_vec());
-        let mut bytes = encoded.map_err(|error| io::Error::other(error.to_string()))?;
+        let mut bytes = MAGIC.to_vec();
+        postcard::to_extend(self, &mut bytes).map_err(io::Error::other)?;
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
         file.write_all_at(&bytes, 0)
     }
@@ -80,7 +80,7 @@ impl Saved {
         }
         let body = bytes.strip_prefix(MAGIC);
         let body = body.ok_or_else(|| damaged("its state does not begin with HFVM0002"))?;
-        postcard::from_bytes(body).map_err(|error| damaged(format!("its state: {error}")))
+        Ok(crate::decode::first(body).map_err(|error| damaged(format!("its state: {error}")))?.0)
     }
 }
 

@@ -42,7 +42,7 @@ impl Section {
         version: u16,
         value: &T,
     ) -> Result<Self, StateError> {
-        let bytes = postcard::to_stdvec(value).map_err(|error| StateError::Unencodable {
+        let bytes = postcard::to_vec(value).map_err(|error| StateError::Unencodable {
             kind,
             instance,
             reason: error.to_string(),
@@ -72,8 +72,7 @@ impl Section {
             version: self.version,
             reason,
         };
-        let (value, rest) = postcard::take_from_bytes(&self.bytes)
-            .map_err(|error| undecodable(error.to_string()))?;
+        let (value, rest) = crate::decode::first(&self.bytes).map_err(undecodable)?;
         if self.version == known && !rest.is_empty() {
             return Err(undecodable(format!("{} bytes too many", rest.len())));
         }

@@ -237,7 +237,7 @@ fn keep(draft: Draft, failure: Failure) -> Failure {
     if base == text.as_bytes() && !unread {
         return failure;
     }
-    let path = match kept(file, Some(&text).filter(|_| !unread)) {
+    let path = match kept(file, (!unread).then_some(&text)) {
         Ok(path) => path,
         Err((path, error)) => {
             eprintln!("cannot clean up {}: {error}", path.display());

@@ -173,7 +173,7 @@ pub(super) async fn diff(
     }
     let plan = Planned { key, before, after: after.map(|file| file.content) };
     let differs = plan.before.as_ref().map(|file| &file.content) != plan.after.as_ref();
-    let plan: Vec<Planned> = Some(plan).filter(|_| differs).into_iter().collect();
+    let plan: Vec<Planned> = differs.then_some(plan).into_iter().collect();
     super::apply::show(files, &plan, exit_code)
 }
 

@@ -6,11 +6,12 @@ use std::io;
 
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, VoteResponse,
 };
 
 use super::{Encoded, invalid, v0};
+use crate::consensus::messages::{AppendResponse, Candidacy};
 use crate::consensus::types::{
     Entry, LogId, MemberNode, Membership, SnapshotMeta, StoredMembership, TypeConfig, Vote,
 };
@@ -140,7 +141,7 @@ impl Encoded for AppendEntriesRequest<TypeConfig> {
     }
 }
 
-impl Encoded for AppendEntriesResponse<TypeConfig> {
+impl Encoded for AppendResponse {
     type V0<'a> = v0::AppendResponse;
 
     fn to_v0(&self) -> Self::V0<'_> {
@@ -164,32 +165,35 @@ impl Encoded for AppendEntriesResponse<TypeConfig> {
     }
 }
 
-impl Encoded for StreamAppendError<TypeConfig> {
+/// Version 0 has no conflict hints, so the leader finds the last common entry by a binary search.
+impl Encoded for AppendError<TypeConfig> {
     type V0<'a> = v0::StreamAppendError;
 
     fn to_v0(&self) -> Self::V0<'_> {
         match self {
-            Self::Conflict(at) => v0::StreamAppendError::Conflict(at.to_v0()),
+            Self::Conflict { log_id, hint: _ } => v0::StreamAppendError::Conflict(log_id.to_v0()),
             Self::HigherVote(vote) => v0::StreamAppendError::HigherVote(vote.to_v0()),
         }
     }
 
     fn from_v0(value: Self::V0<'static>) -> io::Result<Self> {
         Ok(match value {
-            v0::StreamAppendError::Conflict(at) => Self::Conflict(LogId::from_v0(at)?),
+            v0::StreamAppendError::Conflict(at) => {
+                Self::Conflict { log_id: LogId::from_v0(at)?, hint: None }
+            }
             v0::StreamAppendError::HigherVote(vote) => Self::HigherVote(Vote::from_v0(vote)?),
         })
     }
 }
 
-impl Encoded for VoteRequest<TypeConfig> {
+impl Encoded for Candidacy {
     type V0<'a> = v0::VoteRequest;
 
     fn to_v0(&self) -> Self::V0<'_> {
         v0::VoteRequest {
             vote: self.vote.to_v0(),
             last_log_id: self.last_log_id.to_v0(),
-            leadership_transfer: self.leadership_transfer,
+            leadership_transfer: self.is_transfer,
         }
     }
 
@@ -197,7 +201,7 @@ impl Encoded for VoteRequest<TypeConfig> {
         Ok(Self {
             vote: Vote::from_v0(value.vote)?,
             last_log_id: Option::<LogId>::from_v0(value.last_log_id)?,
-            leadership_transfer: value.leadership_transfer,
+            is_transfer: value.leadership_transfer,
         })
     }
 }

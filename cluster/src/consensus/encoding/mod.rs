@@ -43,11 +43,13 @@ pub(crate) fn encode<T: Encoded>(value: &T) -> io::Result<Vec<u8>> {
 
 /// Encodes a value into a buffer that begins with `header`.
 pub(crate) fn encode_after<T: Encoded>(header: &[u8], value: &T) -> io::Result<Vec<u8>> {
-    postcard::to_io(&value.to_v0(), header.to_vec()).map_err(invalid)
+    let mut bytes = header.to_vec();
+    postcard::to_extend(&value.to_v0(), &mut bytes).map_err(invalid)?;
+    Ok(bytes)
 }
 
 pub(crate) fn decode<T: Encoded>(bytes: &[u8]) -> io::Result<T> {
-    let v0 = postcard::from_bytes::<T::V0<'static>>(bytes);
+    let v0 = crate::decode::first::<T::V0<'static>>(bytes);
     T::from_v0(v0.map_err(|error| invalid(format!("damaged Raft data: {error}")))?)
 }
 

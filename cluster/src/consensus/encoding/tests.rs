@@ -5,8 +5,8 @@ use std::fmt::Debug;
 
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteResponse,
 };
 use proto_internal::v1::RaftMessage;
 use proto_types::Level;
@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 
 use super::{Encoded, decode, encode, from_message, to_message};
 use crate::consensus::checksum::{Checked, Checksum};
+use crate::consensus::messages::{AppendResponse, Candidacy};
 use crate::consensus::types::{
     Entry, LogId, MemberNode, Membership, Resume, SnapshotMeta, StoredMembership, TypeConfig, Vote,
 };
@@ -121,22 +122,22 @@ fn replication_messages_keep_their_bytes() {
         leader_commit: None,
     };
     pinned(&request, &format!("{VOTE} 01 0104 01 {ID} 00 00"));
-    let once = pinned::<AppendEntriesResponse<TypeConfig>>;
-    once(&AppendEntriesResponse::Success, "00");
-    once(&AppendEntriesResponse::PartialSuccess(Some(id())), &format!("01 01 {ID}"));
-    once(&AppendEntriesResponse::Conflict, "02");
-    once(&AppendEntriesResponse::HigherVote(vote()), &format!("03 {VOTE}"));
-    let streamed = pinned::<StreamAppendResult<TypeConfig>>;
+    let once = pinned::<AppendResponse>;
+    once(&AppendResponse::Success, "00");
+    once(&AppendResponse::PartialSuccess(Some(id())), &format!("01 01 {ID}"));
+    once(&AppendResponse::Conflict, "02");
+    once(&AppendResponse::HigherVote(vote()), &format!("03 {VOTE}"));
+    let streamed = pinned::<AppendResult<TypeConfig>>;
     streamed(&Ok(Some(id())), &format!("00 01 {ID}"));
-    streamed(&Err(StreamAppendError::Conflict(id())), &format!("01 00 {ID}"));
-    streamed(&Err(StreamAppendError::HigherVote(vote())), &format!("01 01 {VOTE}"));
+    streamed(&Err(AppendError::Conflict { log_id: id(), hint: None }), &format!("01 00 {ID}"));
+    streamed(&Err(AppendError::HigherVote(vote())), &format!("01 01 {VOTE}"));
 }
 
 #[test]
 fn election_messages_keep_their_bytes() {
-    let mut request = VoteRequest::<TypeConfig>::new(vote(), Some(id()));
+    let mut request = Candidacy { vote: vote(), last_log_id: Some(id()), is_transfer: false };
     pinned(&request, &format!("{VOTE} 01 {ID} 00"));
-    request.leadership_transfer = true;
+    request.is_transfer = true;
     pinned(&request, &format!("{VOTE} 01 {ID} 01"));
     pinned(&VoteResponse::<TypeConfig>::new(vote(), None, true), &format!("{VOTE} 01 00"));
     let transfer = TransferLeaderRequest::<TypeConfig>::new(vote(), 7, Some(id()));

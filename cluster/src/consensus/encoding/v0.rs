@@ -27,7 +27,7 @@ pub(crate) struct Vote {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Membership<'a> {
-    /// One set of voters, or two during a joint consensus.
+    /// One set of voters, or more during a joint consensus.
     pub(super) voters: Vec<BTreeSet<u64>>,
     pub(super) nodes: BTreeMap<u64, Cow<'a, MemberNode>>,
 }

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use openraft::raft::{
-    AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteResponse,
 };
 use prost::Message;
 use proto_internal::v1::{RaftMessage, SnapshotChunk};
@@ -14,6 +13,7 @@ use super::calls::{self, Call};
 use super::{archive, assert_variants, expected_keys, log_rows, open_db, variant};
 use crate::consensus::encoding::{decode, encode};
 use crate::consensus::log_store::entry;
+use crate::consensus::messages::{AppendResponse, Candidacy};
 use crate::consensus::snapshot::{SnapshotFile, load};
 use crate::consensus::types::{SnapshotMeta, TypeConfig, Vote};
 use crate::consensus::wire::{AppendRequest, Forward, Forwarded};
@@ -73,14 +73,10 @@ fn golden_appends_carry_the_entries_of_the_log() {
 
         let mut seen = BTreeSet::new();
         for call in &streams {
-            seen.extend(
-                decoded!(StreamAppendResult<TypeConfig>, &call.answers).iter().map(variant),
-            );
+            seen.extend(decoded!(AppendResult<TypeConfig>, &call.answers).iter().map(variant));
         }
         for call in &single {
-            seen.extend(
-                decoded!(AppendEntriesResponse<TypeConfig>, &call.answers).iter().map(variant),
-            );
+            seen.extend(decoded!(AppendResponse, &call.answers).iter().map(variant));
         }
         assert_variants(&seen, "Ok Err Success Conflict");
     }
@@ -92,7 +88,7 @@ fn golden_elections_name_their_candidates() {
         for method in ["Raft/Vote", "Raft/PreVote"] {
             let mut granted = false;
             for call in calls_of(&golden, method) {
-                let requests = decoded!(VoteRequest<TypeConfig>, &call.requests);
+                let requests = decoded!(Candidacy, &call.requests);
                 assert_eq!(requests[0].vote.leader_id.voted_for, call.caller);
                 assert!(!requests[0].vote.committed && requests[0].last_log_id.is_some());
                 granted |= decoded!(VoteResponse<TypeConfig>, &call.answers)[0].vote_granted;

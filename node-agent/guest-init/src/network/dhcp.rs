@@ -24,10 +24,10 @@ impl Lease {
         let fields: Vec<&str> = line.split(';').collect();
         let [address, length, routers, routes, mtu, dns, search] = fields[..] else { return None };
         let routes: Vec<&str> = routes.split_whitespace().collect();
-        let route = |pair: &[&str]| {
+        let route = |pair: &[&str; 2]| {
             Some(Route { to: Some(Prefix::parse(pair[0])?), gateway: pair[1].parse().ok()? })
         };
-        let mut routes: Vec<Route> = routes.chunks_exact(2).filter_map(route).collect();
+        let mut routes: Vec<Route> = routes.as_chunks().0.iter().filter_map(route).collect();
         // Classless routes replace the routers (RFC 3442).
         if routes.is_empty() {
             let router = routers.split_whitespace().find_map(|it| it.parse().ok());

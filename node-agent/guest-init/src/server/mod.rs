@@ -48,8 +48,7 @@ pub(crate) fn wait_for_requests(limit: Duration) {
 }
 
 fn accept(machine: &'static Machine, listener: &OwnedFd) -> io::Result<()> {
-    // SAFETY: accept4 returns a new descriptor.
-    let fd = unsafe { sys::own(socket::accept4(listener.as_raw_fd(), SockFlag::SOCK_CLOEXEC)?) }?;
+    let fd = socket::accept4(listener, SockFlag::SOCK_CLOEXEC)?;
     // A process in the container must not become root through a local connection.
     if socket::getpeername::<VsockAddr>(fd.as_raw_fd())?.cid() != libc::VMADDR_CID_HOST {
         return Ok(());

@@ -37,6 +37,7 @@ impl Certificate {
             .map_err(|_| "the certificate is not a valid X.509 certificate")?;
         let key = PrivateKeyDer::from_pem_slice(without_bom(key))
             .map_err(|_| "there is no unencrypted private key in PEM format")?;
+        #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
         let key = CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider());
         let key = key.map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {

@@ -13,6 +13,7 @@ pub(crate) struct TestStore {
 
 impl TestStore {
     pub(crate) async fn start(retention: Retention) -> Self {
+        #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
         drop(rustls::crypto::ring::default_provider().install_default());
         let directory = tempfile::tempdir().unwrap();
         let (api, enrol) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());

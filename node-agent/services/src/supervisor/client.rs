@@ -231,7 +231,7 @@ impl Live {
         self.process.signal(signal).map_err(|errno| VmError::Signal {
             name: self.state.name.clone(),
             pid: self.process.pid(),
-            errno,
+            errno: nix_released::errno::Errno::from_raw(errno as i32),
         })
     }
 

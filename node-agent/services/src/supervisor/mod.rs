@@ -360,7 +360,7 @@ pub enum VmError {
         /// Its process.
         pid: u32,
         /// The system's reason.
-        errno: nix::errno::Errno,
+        errno: nix_released::errno::Errno,
     },
     /// A file of the VM's run folder.
     #[error("{action} {} failed: {source}", path.display())]

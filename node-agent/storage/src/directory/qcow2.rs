@@ -228,9 +228,8 @@ pub(super) fn check_whole(packed: &File, packed_bytes: u64, has_backing: bool) -
     let mut first = vec![0; usize::try_from(entries * 8).unwrap_or(0)];
     packed.read_exact_at(&mut first, table).map_err(|_| cut_off())?;
     let (mut tables, mut last) = (0_u64, 0_u64);
-    for entry in first.chunks_exact(8) {
-        let offset =
-            entry.iter().fold(0_u64, |number, byte| number << 8 | u64::from(*byte)) & OFFSET;
+    for entry in first.as_chunks().0 {
+        let offset = u64::from_be_bytes(*entry) & OFFSET;
         tables += u64::from(offset > 0);
         last = last.max(offset);
     }

@@ -87,7 +87,7 @@ impl Names {
 
 /// A power cut while a line is appended may leave zeros, or a part of the line.
 fn parse(bytes: &[u8]) -> io::Result<Vec<String>> {
-    let lines = bytes.chunks_exact(LINE_BYTES).enumerate().map(|(id, line)| {
+    let lines = bytes.as_chunks::<LINE_BYTES>().0.iter().enumerate().map(|(id, line)| {
         let line = String::from_utf8_lossy(line);
         let text = line.trim_end_matches([' ', '\n', '\0']);
         if text.is_empty() || text == UNFINISHED || is_valid(text) {

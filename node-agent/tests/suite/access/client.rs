@@ -53,6 +53,7 @@ pub(crate) fn dial_at(address: SocketAddr, cluster: &str, papers: &Papers) -> Ch
     let mut roots = rustls::RootCertStore::empty();
     roots.add(pem(&papers.ca)).unwrap();
     let key = PrivateKeyDer::from_pem_slice(papers.key.as_bytes()).unwrap();
+    #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

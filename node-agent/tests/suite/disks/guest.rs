@@ -111,7 +111,7 @@ pub(super) fn last_written(path: &Path, format: DiskFormat) -> u64 {
 /// its writes look like that.
 pub(super) fn progress(path: &Path) -> u32 {
     let bytes = std::fs::read(path).unwrap();
-    let written = bytes.chunks_exact(512).filter(|sector| sector[3..16] == [0; 13]);
+    let written = bytes.as_chunks::<512>().0.iter().filter(|sector| sector[3..16] == [0; 13]);
     written
         .map(|sector| u32::from_le_bytes([sector[0], sector[1], sector[2], 0]))
         .max()

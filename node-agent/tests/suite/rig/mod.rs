@@ -59,6 +59,7 @@ impl Rig {
     }
 
     pub async fn with(config: Config) -> Self {
+        #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
         drop(rustls::crypto::ring::default_provider().install_default());
         let socket = config.socket_path();
         let (agent, _failures) =

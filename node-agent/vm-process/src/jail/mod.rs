@@ -35,7 +35,7 @@ pub enum JailError {
         /// Which.
         step: &'static str,
         /// The kernel's reason.
-        errno: Errno,
+        errno: nix_released::errno::Errno,
     },
     /// The agent's mounted tree.
     #[error("jail: cannot detach the cluster filesystem: {0}")]
@@ -46,7 +46,7 @@ pub enum JailError {
 }
 
 fn step(step: &'static str) -> impl FnOnce(Errno) -> JailError {
-    move |errno| JailError::Step { step, errno }
+    move |errno| JailError::Step { step, errno: nix_released::errno::Errno::from_raw(errno as i32) }
 }
 
 /// Puts the calling process into a cgroup, which its agent has made for it.

@@ -64,6 +64,7 @@ pub async fn serve(
     gateway: Gateway,
     certificate: Arc<dyn ResolvesServerCert>,
 ) {
+    #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut tls = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread;
 
 use anyhow::anyhow;
-use rustls::crypto::ring::{cipher_suite, default_provider};
+use rustls::crypto::ring::{self, cipher_suite};
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned,
 };
@@ -77,7 +77,8 @@ fn connections() -> anyhow::Result<(ClientConnection, ServerConnection)> {
     let certificate = rcgen::CertificateParams::new(vec![NAME.to_owned()])?.self_signed(&key)?;
     let mut roots = RootCertStore::empty();
     roots.add(certificate.der().clone())?;
-    let mut provider = default_provider();
+    #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
+    let mut provider = ring::default_provider();
     // As in `vmm-core/src/migrate/tls/identity.rs`.
     provider.cipher_suites = vec![if std::arch::is_x86_feature_detected!("aes") {
         cipher_suite::TLS13_AES_128_GCM_SHA256

@@ -118,7 +118,7 @@ fn main() -> std::io::Result<()> {
 
 /// Counts on the console for ever, so that what is seen there shows a gap or a restart.
 fn count(every_ms: u64) {
-    for number in 1_u64.. {
+    for number in 1..=u64::MAX {
         println!("COUNT {number}");
         thread::sleep(std::time::Duration::from_millis(every_ms));
     }

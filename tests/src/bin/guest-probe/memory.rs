@@ -62,7 +62,7 @@ pub(crate) fn keep_checking(shared: &Shared, rate_mib_s: u64) {
     let words = usize::try_from(checked_mib() << 17).unwrap_or(0);
     let mut memory: Vec<u64> = (0..).take(words).map(|index| pattern(0, index)).collect();
     let pause = Duration::from_micros((1_000_000 / 16) / rate_mib_s.max(1)); // 16 steps are a MiB
-    for round in 0.. {
+    for round in 0..=u64::MAX {
         let mut index = 0;
         for step in memory.chunks_mut(STEP) {
             let mut errors = 0;

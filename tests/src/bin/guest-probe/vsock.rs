@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::thread;
 
@@ -19,9 +19,7 @@ pub(crate) fn serve(shared: &Arc<Shared>) -> io::Result<()> {
     bind(listener.as_raw_fd(), &address)?;
     listen(&listener, Backlog::MAXCONN)?;
     loop {
-        let accepted = accept(listener.as_raw_fd())?;
-        // SAFETY: the call has just made this descriptor, and nobody else has it.
-        let stream = File::from(unsafe { OwnedFd::from_raw_fd(accepted) });
+        let stream = File::from(accept(&listener)?);
         let shared = Arc::clone(shared);
         thread::spawn(move || {
             // A client that went away needs no answer.

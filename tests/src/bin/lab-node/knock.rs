@@ -117,6 +117,7 @@ fn garbage() -> io::Result<Vec<u8>> {
 }
 
 fn config(options: &Options, caller: Caller) -> anyhow::Result<ClientConfig> {
+    #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
     let provider = Arc::new(ring::default_provider());
     let anyone = Arc::new(Anyone(Arc::clone(&provider)));
     let builder = ClientConfig::builder_with_provider(provider)

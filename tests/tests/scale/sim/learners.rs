@@ -185,6 +185,7 @@ struct Tls {
 
 impl Tls {
     fn new(answer: &EnrolResponse, key_pem: &str) -> anyhow::Result<Self> {
+        #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
         let provider = Arc::new(ring::default_provider());
         let mut roots = RootCertStore::empty();
         for root in CertificateDer::pem_slice_iter(answer.ca_pem.as_bytes()) {
@@ -256,7 +257,7 @@ impl Caller {
         tokio::time::sleep(phase).await;
         let mut ticks = tokio::time::interval(LEASE_EVERY);
         let mut open: Option<(u64, Channel)> = None;
-        for sequence in 1.. {
+        for sequence in 1..=u64::MAX {
             ticks.tick().await;
             let Some(leader) = caller.standin.leader() else { continue };
             if open.as_ref().is_none_or(|(to, _)| *to != leader) {

@@ -176,7 +176,7 @@ async fn put(cluster: &Cluster, number: u64) -> anyhow::Result<()> {
 /// One write after each such while, whether the ones before are answered or not.
 async fn write(cluster: Cluster, every: Duration, taken: Arc<AtomicU64>) {
     let mut ticks = tokio::time::interval(every);
-    for number in 0.. {
+    for number in 0..=u64::MAX {
         ticks.tick().await;
         let (cluster, taken) = (cluster.clone(), taken.clone());
         tokio::spawn(async move {

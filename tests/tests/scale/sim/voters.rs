@@ -265,7 +265,7 @@ impl Peer for Leases {
 /// A voter's own lease.
 async fn beat(cluster: Cluster) {
     let mut ticks = tokio::time::interval(LEASE_EVERY);
-    for sequence in 1.. {
+    for sequence in 1..=u64::MAX {
         ticks.tick().await;
         let Some(leader) = cluster.leader() else { continue };
         let cluster = cluster.clone();

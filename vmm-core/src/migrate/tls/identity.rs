@@ -130,6 +130,7 @@ pub(super) const SERVER_NAME: &str = "migration.holdfast.invalid";
 /// ring, with AES-128-GCM first (with 256-bit keys guest memory takes a third longer to encrypt), or
 /// ChaCha20-Poly1305 where the CPU has no instructions for AES. The source's order counts.
 fn crypto_provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "ring is the only provider: see deny.toml")]
     let mut provider = provider::default_provider();
     provider.cipher_suites = cipher_suites(std::arch::is_x86_feature_detected!("aes"));
     Arc::new(provider)

@@ -185,8 +185,8 @@ fn trim(memory: &GuestMemory, command: &Command) -> Option<Operation> {
     }
     let mut list = [0; SECTOR_BYTES];
     command.buffers(memory, SECTOR_BYTES).read(memory, &mut list).ok()?;
-    let range = |at: &[u8]| (number(&at[..6]), u32::from(u16::from_le_bytes([at[6], at[7]])));
-    Some(Operation::Discard(list.chunks_exact(8).map(range).collect()))
+    let range = |at: &[u8; 8]| (number(&at[..6]), u32::from(u16::from_le_bytes([at[6], at[7]])));
+    Some(Operation::Discard(list.as_chunks().0.iter().map(range).collect()))
 }
 
 /// The directory of logs, or the log that names the failed NCQ command. Reading that one clears it.

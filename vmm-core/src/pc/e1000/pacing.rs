@@ -119,7 +119,7 @@ mod tests {
         source.set_running(false, 9000);
         source.set_running(false, 5 * HOLD_NS);
 
-        let bytes = postcard::to_stdvec(&source).unwrap();
+        let bytes = postcard::to_vec(&source).unwrap();
         let mut target: Pacing = postcard::from_bytes(&bytes).unwrap();
         assert!(target.is_valid() && !target.drive_pin(true, 0, u64::MAX));
         target.set_running(true, 50);

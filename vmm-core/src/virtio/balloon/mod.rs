@@ -123,13 +123,12 @@ impl VirtioDevice for Balloon {
 
     fn save(&self) -> Vec<u8> {
         // Plain numbers always encode.
-        postcard::to_stdvec(&self.control.state()).unwrap_or_default()
+        postcard::to_vec(&self.control.state()).unwrap_or_default()
     }
 
     fn restore(&mut self, _version: u16, state: &[u8]) -> Result<(), DeviceError> {
-        let (saved, _) = postcard::take_from_bytes::<BalloonState>(state).map_err(|error| {
-            DeviceError::State { device: "balloon".to_owned(), reason: error.to_string() }
-        })?;
+        let (saved, _) = crate::decode::first::<BalloonState>(state)
+            .map_err(|reason| DeviceError::State { device: "balloon".to_owned(), reason })?;
         self.control.set_state(|state| *state = saved);
         Ok(())
     }

@@ -276,13 +276,12 @@ impl VirtioDevice for Block {
             writeback: self.writeback.load(Ordering::Acquire),
         };
         // A number and a flag always encode; an empty state would be refused on restore.
-        postcard::to_stdvec(&state).unwrap_or_default()
+        postcard::to_vec(&state).unwrap_or_default()
     }
 
     fn restore(&mut self, _version: u16, state: &[u8]) -> Result<(), DeviceError> {
         let refuse = |reason: String| DeviceError::State { device: self.name(), reason };
-        let (state, _) = postcard::take_from_bytes::<BlockState>(state)
-            .map_err(|error| refuse(error.to_string()))?;
+        let (state, _) = crate::decode::first::<BlockState>(state).map_err(refuse)?;
         let here = self.image.sectors();
         if state.sectors > here {
             let saved = state.sectors;

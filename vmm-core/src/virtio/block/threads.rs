@@ -49,7 +49,7 @@ pub(crate) struct Spare;
 impl Spare {
     pub(crate) fn take() -> Option<Self> {
         let more = |count: u16| (count < SPARE_MAX).then_some(count + 1);
-        SPARE.fetch_update(Ordering::AcqRel, Ordering::Acquire, more).ok().map(|_| Self)
+        SPARE.try_update(Ordering::AcqRel, Ordering::Acquire, more).ok().map(|_| Self)
     }
 }
 

@@ -123,13 +123,12 @@ impl VirtioDevice for Console {
         let open = self.ports.each_ref().map(is_open);
         let state = ConsoleState { open, waiting: self.waiting.clone() };
         // Plain numbers always encode.
-        postcard::to_stdvec(&state).unwrap_or_default()
+        postcard::to_vec(&state).unwrap_or_default()
     }
 
     fn restore(&mut self, _version: u16, state: &[u8]) -> Result<(), DeviceError> {
         let refuse = |reason| DeviceError::State { device: "console".to_owned(), reason };
-        let (state, _) = postcard::take_from_bytes::<ConsoleState>(state)
-            .map_err(|error| refuse(error.to_string()))?;
+        let (state, _) = crate::decode::first::<ConsoleState>(state).map_err(refuse)?;
         if state.waiting.0.len() > WAITING_MAX {
             return Err(refuse(format!("{} control messages are pending", state.waiting.0.len())));
         }

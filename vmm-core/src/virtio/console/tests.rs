@@ -196,7 +196,7 @@ fn rubbish_from_a_driver_or_in_a_state_does_no_harm() {
     let message = Message { port: 0, event: 0, value: 0 };
     let waiting = Waiting(vec![message; WAITING_MAX + 1].into());
     let state = ConsoleState { open: [true; PORTS], waiting };
-    let refused = device.restore(1, &postcard::to_stdvec(&state).unwrap()).unwrap_err();
+    let refused = device.restore(1, &postcard::to_vec(&state).unwrap()).unwrap_err();
     assert!(refused.to_string().contains("control messages"), "{refused}");
     assert!(device.restore(1, &[0xff; 9]).is_err());
 

@@ -97,13 +97,12 @@ impl VirtioDevice for Mem {
 
     fn save(&self) -> Vec<u8> {
         // Plain numbers always encode.
-        postcard::to_stdvec(&self.control.save()).unwrap_or_default()
+        postcard::to_vec(&self.control.save()).unwrap_or_default()
     }
 
     fn restore(&mut self, _version: u16, state: &[u8]) -> Result<(), DeviceError> {
         let refused = |reason| DeviceError::State { device: "mem".to_owned(), reason };
-        let saved = postcard::take_from_bytes::<SavedMem>(state);
-        let (saved, _) = saved.map_err(|error| refused(error.to_string()))?;
+        let (saved, _) = crate::decode::first::<SavedMem>(state).map_err(refused)?;
         self.control.restore(saved).map_err(refused)
     }
 }

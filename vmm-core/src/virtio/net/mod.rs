@@ -307,7 +307,7 @@ impl VirtioDevice for Net {
         let (mac, status) = (self.mac, self.status.load(Ordering::Acquire));
         let state = NetState { mac, status, pairs: lock(&self.pairs).used() };
         // Plain numbers always encode.
-        let mut bytes = postcard::to_stdvec(&state).unwrap_or_default();
+        let mut bytes = postcard::to_vec(&state).unwrap_or_default();
         // The announced MTU follows, if there is one: older versions neither write nor read it.
         bytes.extend(self.mtu.into_iter().flat_map(u16::to_le_bytes));
         bytes
@@ -315,8 +315,7 @@ impl VirtioDevice for Net {
 
     fn restore(&mut self, _version: u16, state: &[u8]) -> Result<(), DeviceError> {
         let refuse = |reason| DeviceError::State { device: "network interface".to_owned(), reason };
-        let (state, rest) = postcard::take_from_bytes::<NetState>(state)
-            .map_err(|error| refuse(error.to_string()))?;
+        let (state, rest) = crate::decode::first::<NetState>(state).map_err(refuse)?;
         if state.mac != self.mac {
             let reason = format!(
                 "its address is {}, here it is {}",

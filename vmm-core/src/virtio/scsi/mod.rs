@@ -169,7 +169,7 @@ impl VirtioDevice for Cdrom {
             sizes: self.sizes,
         };
         // Numbers and a flag always encode; an empty state would be refused on restore.
-        let mut bytes = postcard::to_stdvec(&state).unwrap_or_default();
+        let mut bytes = postcard::to_vec(&state).unwrap_or_default();
         // Only after a change of the disc, so that other states stay as the first release wrote them.
         bytes.extend(Some(self.drive.unreported.load(Ordering::Acquire)).filter(|ways| *ways != 0));
         bytes
@@ -177,8 +177,7 @@ impl VirtioDevice for Cdrom {
 
     fn restore(&mut self, _version: u16, state: &[u8]) -> Result<(), DeviceError> {
         let refuse = |reason: String| DeviceError::State { device: self.name(), reason };
-        let (state, rest) = postcard::take_from_bytes::<CdromState>(state)
-            .map_err(|error| refuse(error.to_string()))?;
+        let (state, rest) = crate::decode::first::<CdromState>(state).map_err(refuse)?;
         let here = self.drive.image.sectors();
         if state.sectors != here {
             let saved = state.sectors;

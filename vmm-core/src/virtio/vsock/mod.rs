@@ -97,13 +97,12 @@ impl VirtioDevice for Vsock {
 
     fn save(&self) -> Vec<u8> {
         // A plain value always encodes.
-        postcard::to_stdvec(&VsockState { interrupted: self.host.is_known() }).unwrap_or_default()
+        postcard::to_vec(&VsockState { interrupted: self.host.is_known() }).unwrap_or_default()
     }
 
     fn restore(&mut self, _version: u16, state: &[u8]) -> Result<(), DeviceError> {
-        let (state, _) = postcard::take_from_bytes::<VsockState>(state).map_err(|error| {
-            DeviceError::State { device: "vsock".to_owned(), reason: error.to_string() }
-        })?;
+        let (state, _) = crate::decode::first::<VsockState>(state)
+            .map_err(|reason| DeviceError::State { device: "vsock".to_owned(), reason })?;
         self.host.set_interrupted(state.interrupted);
         Ok(())
     }

@@ -122,7 +122,7 @@ impl Filesystem for View {
         reply.attr(&CACHED, &self.attributes(inode));
     }
 
-    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         // The node's read-ahead would fetch segments that the helper VM does not need.
         reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_NOFLUSH);
     }

@@ -446,7 +446,7 @@ impl Planner<'_> {
         // The disks of a renamed VM keep their stems, by which the next restore recognizes them.
         let from = self.contents.spec.name.as_str();
         let name = renamed(name, from, if is_in_place { from } else { self.wish.name.as_str() });
-        let plain = Some(name.clone()).filter(|_| !is_in_place);
+        let plain = (!is_in_place).then(|| name.clone());
         let others = (0..32).map(|step| marked(&name, self.around.mark.wrapping_add(step)));
         for image in plain.into_iter().chain(others).map(|name| format!("{pool}/{name}")) {
             if self.is_free(&image)? {

@@ -13,9 +13,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{
     AccessFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, PollEvents, PollFlags, PollNotifier,
-    ReplyAttr, ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyPoll,
-    ReplyXattr, Request, Session, SessionACL,
+    INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, PollEvents, PollNotifier, ReplyAttr,
+    ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyPoll, ReplyXattr,
+    Request, Session, SessionACL,
 };
 use nix::mount::{MntFlags, umount2};
 
@@ -145,6 +145,8 @@ fn cached(node: Node) -> Duration {
 #[allow(clippy::too_many_arguments, reason = "the kernel's protocol")]
 impl Filesystem for View {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // The parts of one large read must arrive in order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         // It also limits the size of a read.
         let _ = config.set_max_write(1 << 20);
         let added = config.add_capabilities(InitFlags::FUSE_DO_READDIRPLUS);
@@ -182,14 +184,14 @@ impl Filesystem for View {
         while let Some((name, node)) = self.tree.entry(Node::of(inode.0), at) {
             at += 1;
             let attributes = self.attributes(node);
-            if reply.add(attributes.ino, at, name, &cached(node), &attributes, Generation(0)) {
+            if reply.add(at, name, &cached(node), &attributes, Generation(0)) {
                 break;
             }
         }
         reply.ok();
     }
 
-    fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         if let Some(extent) = self.tree.extent(Node::of(inode.0)) {
             self.gate.opened(inode.0, extent.size_bytes);
         }
@@ -263,9 +265,8 @@ impl Filesystem for View {
         _: &Request,
         _: INodeNo,
         _: FileHandle,
-        _: PollNotifier,
         _: PollEvents,
-        _: PollFlags,
+        _: Option<PollNotifier>,
         reply: ReplyPoll,
     ) {
         reply.error(Errno::ENOSYS);

@@ -113,7 +113,7 @@ impl Record<'_> {
             // Refused after the message. The target then writes alone once it is the owner.
             if self.vms.supervisor.forbid_handover(self.vm).await.is_ok() {
                 self.revoke(why).await;
-                return std::future::pending().await;
+                std::future::pending::<()>().await;
             }
         }
     }

@@ -61,7 +61,7 @@ impl Provision {
         check_granted(&documents, caller, host, &plan).await?;
         // The node that makes the disk prepares the request again, and its choice counts.
         let pools = vms.store.open_pools(Consistency::Stale).await?;
-        let here = Some(&pools).filter(|_| host == vms.node_id);
+        let here = (host == vms.node_id).then_some(&pools);
         let image = free_image(&vms.store, here, &plan.disk_image(), &[]).await?;
         plan.rename_disk(&image)?;
         if plan.locality == Locality::AskedNode && header.node.is_empty() {

@@ -37,7 +37,7 @@ pub(super) fn next_piece(file: &File, from: u64) -> io::Result<Option<(u64, Vec<
     let length = size_bytes.saturating_sub(offset).min(PIECE);
     let mut piece = vec![0; usize::try_from(length).map_err(io::Error::other)?];
     file.read_exact_at(&mut piece, offset)?;
-    Ok(Some((offset, piece)).filter(|_| length > 0))
+    Ok((length > 0).then_some((offset, piece)))
 }
 
 /// The checksum is the SHA-256 of the size, then of the offset and the bytes of each 4 KiB block that

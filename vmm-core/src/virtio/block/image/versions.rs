@@ -63,7 +63,7 @@ impl Versions {
     pub fn encode(&self, max_bytes: usize) -> Vec<u8> {
         let mut group = 1;
         loop {
-            let encoded = postcard::to_stdvec(&self.runs(group)).unwrap_or_default();
+            let encoded = postcard::to_vec(&self.runs(group)).unwrap_or_default();
             if encoded.len() <= max_bytes || group >= self.0.len() {
                 return encoded;
             }

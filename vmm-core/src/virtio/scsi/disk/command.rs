@@ -343,7 +343,7 @@ fn unmap(access: &Access, list: &[u8]) -> Result<Operation, Failure> {
         return Err(INVALID_PARAMETER);
     }
     let mut ranges = Vec::new();
-    for entry in list.get(8..).unwrap_or_default().chunks_exact(16).take(count) {
+    for entry in list.get(8..).unwrap_or_default().as_chunks::<16>().0.iter().take(count) {
         let sector = number(&entry[..8]);
         let sectors = u32::try_from(number(&entry[8..12])).ok();
         let sectors = sectors.filter(|count| *count <= UNMAP_SECTORS).ok_or(INVALID_PARAMETER)?;

@@ -219,14 +219,12 @@ impl VirtioDevice for ScsiDisk {
         let unreported = self.unreported.load(Ordering::Acquire);
         let state = DiskState { block: self.block.save(), sizes: self.sizes, unreported };
         // Bytes and numbers always encode.
-        postcard::to_stdvec(&state).unwrap_or_default()
+        postcard::to_vec(&state).unwrap_or_default()
     }
 
     fn restore(&mut self, version: u16, state: &[u8]) -> Result<(), DeviceError> {
-        let state: DiskState = postcard::from_bytes(state).map_err(|error| DeviceError::State {
-            device: "SCSI disk".to_owned(),
-            reason: error.to_string(),
-        })?;
+        let (state, _) = crate::decode::first::<DiskState>(state)
+            .map_err(|reason| DeviceError::State { device: "SCSI disk".to_owned(), reason })?;
         self.block.restore(version, &state.block)?;
         self.sizes = state.sizes;
         self.unreported.store(state.unreported & (UNIT_ATTENTION | EVENT), Ordering::Release);
