@@ -69,6 +69,19 @@ pub(super) fn run_script(script: &str, arguments: &[&std::ffi::OsStr]) -> anyhow
     Ok(())
 }
 
+/// The directory of this build's programs, such as `target/release`.
+///
+/// # Errors
+/// If the path of the running program is unknown.
+pub fn profile_directory() -> anyhow::Result<PathBuf> {
+    let own = std::env::current_exe()?;
+    let folder = own.parent().context("this program has no folder")?;
+    // Cargo leaves tests and benchmarks in `build/PACKAGE/HASH/out`.
+    let build =
+        folder.ancestors().nth(3).filter(|it| it.ends_with("build") && folder.ends_with("out"));
+    Ok(build.and_then(Path::parent).unwrap_or(folder).to_owned())
+}
+
 /// A program that this build made, or the one in the folder that `HOLDFAST_PROGRAMS` names.
 ///
 /// # Errors
@@ -79,10 +92,7 @@ pub fn program(name: &str) -> anyhow::Result<PathBuf> {
         ensure!(path.is_file(), "{} is not there (HOLDFAST_PROGRAMS)", path.display());
         return Ok(path);
     }
-    let own = std::env::current_exe()?;
-    let folder = own.parent().context("this program has no folder")?;
-    let folder = if folder.ends_with("deps") { folder.parent().unwrap_or(folder) } else { folder };
-    let path = folder.join(name);
+    let path = profile_directory()?.join(name);
     if !path.is_file() {
         bail!("{} is not built: run `cargo build --release --bins`", path.display());
     }

@@ -3,15 +3,14 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
+use tests::lab::assets::profile_directory;
 
 use super::{BOOT, OneNode};
 
 /// The VMM by itself, in a node: a stock guest is saved by one process and goes on in another.
 pub(super) fn a_saved_guest(stage: &mut OneNode) -> anyhow::Result<()> {
     let OneNode { lab } = stage;
-    let own = std::env::current_exe()?;
-    let boot = own.ancestors().nth(2).map(|release| release.join("examples/boot"));
-    let boot = boot.context("the test's own path has no folders")?;
+    let boot = profile_directory()?.join("examples/boot");
     std::fs::copy(&boot, lab.shared().join("boot"))
         .with_context(|| format!("copying {}", boot.display()))?;
     let run = |more: &str| {
@@ -67,13 +66,17 @@ pub(super) fn the_vmms_own_tests(stage: &mut OneNode) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A test program of the workspace, which is built beside this one; the newest, where builds with
+/// A test program of the workspace, from the same build as this one; the newest, where builds with
 /// other settings have left theirs.
 fn test_program(name: &str) -> anyhow::Result<PathBuf> {
-    let own = std::env::current_exe()?;
-    let folder = own.parent().context("this program has no folder")?;
+    let mut outputs = Vec::new();
+    for package in profile_directory()?.join("build").read_dir()? {
+        for unit in package?.path().read_dir()? {
+            outputs.extend(unit?.path().join("out").read_dir());
+        }
+    }
     let mut found = Vec::new();
-    for entry in folder.read_dir()? {
+    for entry in outputs.into_iter().flatten() {
         let entry = entry?;
         let file = entry.file_name();
         let hash = file.to_str().and_then(|file| file.strip_prefix(name)?.strip_prefix('-'));
@@ -82,5 +85,5 @@ fn test_program(name: &str) -> anyhow::Result<PathBuf> {
         }
     }
     let newest = found.into_iter().max();
-    Ok(newest.with_context(|| format!("{name} is not built in {}", folder.display()))?.1)
+    Ok(newest.with_context(|| format!("the test program {name} is not built"))?.1)
 }
