@@ -81,6 +81,7 @@ async fn without(
     // Only who answers from now on counts: a voter that died a moment ago must not be relied on, or
     // the change itself would wait for it for ever.
     let (begin, sent) = (Instant::now(), peers.answered().count());
+    let written = last_index(&current_metrics(raft));
     loop {
         let metrics = current_metrics(raft);
         if !leads(&metrics) {
@@ -95,6 +96,9 @@ async fn without(
             return Err(Forwarded::LastNode);
         }
         let mut alive = peers.answered().since(metrics.current_term, sent);
+        // A voter whose disk hangs still answers heartbeats for a while, but stores no entry.
+        let matched = |voter: &u64| Some(metrics.replication.as_ref()?.get(voter)?.as_ref()?.index);
+        alive.retain(|voter| matched(voter) >= Some(written));
         alive.insert(metrics.id);
         let left = voters.intersection(&alive).count();
         if left * 2 > voters.len() {

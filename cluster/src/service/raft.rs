@@ -201,7 +201,7 @@ impl RaftApi for RaftService {
         let last = request.last_log_id();
         let answer = self.node.raft().append_entries(request).await.map_err(failed)?;
         // openraft answers a heartbeat without waiting for the disk. A member whose disk hangs must count as
-        // silent, or it would keep its vote and stand in for a working voter when another one is removed.
+        // silent, or it would never lose its vote to a working learner.
         if answer.is_ok()
             && self.node.db().unsynced_for() > self.node.config().timings.silence_limit()
         {

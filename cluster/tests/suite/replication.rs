@@ -311,17 +311,32 @@ fn a_voter_whose_disk_hangs_does_not_count_when_another_is_removed() -> Outcome 
     let (hung, healthy) = ((leader + 1) % 3, (leader + 2) % 3);
     hosts[hung].hangs.store(true, Ordering::SeqCst);
     let name = lab.nodes[healthy].name.clone();
-    let wait = Duration::from_millis(3 * lab.nodes[hung].config.timings.election_max_ms);
-    let removed = lab.nodes[leader].run(|c| async move {
-        let written = c.txn(Txn::new().put("x", "1")).await;
-        tokio::time::sleep(wait).await;
-        (written, c.remove_node(&name).await)
-    });
+    let removed = lab.nodes[leader].run(|c| async move { c.remove_node(&name).await });
     hosts[hung].hangs.store(false, Ordering::SeqCst);
-    let (written, removed) = removed?;
-    written?;
+    let removed = removed?;
     assert!(matches!(removed, Err(MembershipError::QuorumAtRisk { .. })), "{removed:?}");
     Ok(())
+}
+
+#[test]
+fn a_voter_whose_disk_hangs_becomes_silent() -> Outcome {
+    let (lab, hosts) = watched()?;
+    let leader = lab.leader()?;
+    let hung = (leader + 1) % 3;
+    hosts[hung].hangs.store(true, Ordering::SeqCst);
+    let (node, id) = (&lab.nodes[leader], lab.nodes[hung].cluster()?.node_id());
+    let limit_ms = 2 * node.config.timings.election_max_ms;
+    let silent = lab.wait("the leader no longer hears the voter", |_| {
+        node.run(|c| async move { c.txn(Txn::new().put("x", "1")).await })??;
+        let status = node.run(|c| async move { c.status().await })?;
+        let member = status
+            .members
+            .iter()
+            .find(|it| it.member.as_ref().is_some_and(|it| it.node_id == id.0));
+        Ok(member.is_some_and(|member| member.last_contact_ms > Some(limit_ms)))
+    });
+    hosts[hung].hangs.store(false, Ordering::SeqCst);
+    silent
 }
 
 #[test]
