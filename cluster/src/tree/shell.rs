@@ -8,8 +8,8 @@ use fuser::{
     AccessFlags, Errno as Code, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags,
     Generation, INodeNo, InitFlags, KernelConfig, LockOwner, Mode, OpenFlags, Owner, RenameFlags,
     ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
-    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, SecurityContext, SetAttr,
-    Whence, WriteFlags, XattrFlags,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId,
+    SecurityContext, SetAttr, StatxMask, Whence, WriteFlags, XattrFlags,
 };
 use nix::errno::Errno;
 use tokio::runtime::Handle as Runtime;
@@ -673,6 +673,23 @@ impl Filesystem for Shell {
         reply: ReplyLseek,
     ) {
         // The kernel then does it itself.
+        reply.error(Code::ENOSYS);
+    }
+
+    // After ENOSYS the kernel does not ask again. fuser's defaults would also log a warning.
+
+    fn interrupt(&self, _: &Request, _: RequestId) -> Result<(), Code> {
+        Err(Code::ENOSYS)
+    }
+
+    fn statx(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: Option<FileHandle>,
+        _: StatxMask,
+        reply: ReplyStatx,
+    ) {
         reply.error(Code::ENOSYS);
     }
 }

@@ -11,8 +11,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{
     Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEntry, ReplyOpen, Request, Session,
-    SessionACL,
+    LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyEntry, ReplyOpen, ReplyStatx, Request,
+    RequestId, Session, SessionACL, StatxMask,
 };
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
@@ -142,5 +142,22 @@ impl Filesystem for View {
         if let Err(unsent) = self.reads.blocking_send(Read { disk, offset, length, reply }) {
             unsent.0.reply.error(Errno::EIO);
         }
+    }
+
+    // After ENOSYS the kernel does not ask again. fuser's defaults would also log a warning.
+
+    fn interrupt(&self, _: &Request, _: RequestId) -> Result<(), Errno> {
+        Err(Errno::ENOSYS)
+    }
+
+    fn statx(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: Option<FileHandle>,
+        _: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        reply.error(Errno::ENOSYS);
     }
 }

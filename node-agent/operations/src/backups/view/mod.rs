@@ -14,8 +14,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use fuser::{
     AccessFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
     INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags, PollEvents, PollNotifier, ReplyAttr,
-    ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyPoll, ReplyXattr,
-    Request, Session, SessionACL,
+    ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyPoll, ReplyStatx,
+    ReplyXattr, Request, RequestId, Session, SessionACL, StatxMask,
 };
 use nix::mount::{MntFlags, umount2};
 
@@ -247,6 +247,21 @@ impl Filesystem for View {
     }
 
     // After ENOSYS the kernel does not ask again. fuser's defaults would also log a warning.
+
+    fn interrupt(&self, _: &Request, _: RequestId) -> Result<(), Errno> {
+        Err(Errno::ENOSYS)
+    }
+
+    fn statx(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: Option<FileHandle>,
+        _: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        reply.error(Errno::ENOSYS);
+    }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
         reply.error(Errno::ENOSYS);
