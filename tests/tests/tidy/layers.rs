@@ -34,7 +34,7 @@ const CLUSTER: Layers = &[
     &["machine"],
     &["config"],
     &["host"],
-    &["json", "retry", "error", "types"],
+    &["decode", "json", "retry", "error", "types"],
 ];
 
 const MOST_LOOSE_FILES: usize = 10;
