@@ -21,6 +21,6 @@ mod tests {
         assert_eq!(first::<bool>(&[1, 7]), Ok((true, &[7][..])));
         assert_eq!(first::<u32>(&[0x80]).unwrap_err(), "the data ends too early");
         assert!(first::<bool>(&[2]).unwrap_err().starts_with("the data has an invalid value"));
-        assert!(first::<Result<u8, u8>>(&[2]).unwrap_err().contains("variant index"));
+        assert!(first::<Result<u8, u8>>(&[2]).unwrap_err().contains("expected `Ok` or `Err`"));
     }
 }
