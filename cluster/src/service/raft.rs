@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::{Stream, StreamExt};
 use proto_internal::v1::raft_server::Raft as RaftApi;
 use proto_internal::v1::{RaftMessage, RenewRequest, RenewResponse, SnapshotChunk};
-use proto_types::NodeId;
+use proto_types::{Level, NodeId};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -148,6 +148,20 @@ fn has_room(node: &Node, request: &AppendRequest) -> bool {
     (is_probe || begins_a_term(request)) && !node.db().disk_exhausted()
 }
 
+/// openraft answers a heartbeat without waiting for the disk. A member whose disk hangs must count as silent, or it
+/// would never lose its vote to a working learner.
+async fn disk_keeps_up(node: &Node) -> bool {
+    let (waited, limit) = (node.db().unsynced_for(), node.config().timings.silence_limit());
+    if waited > limit {
+        return false;
+    }
+    if waited.is_zero() || node.machine().level() >= Level::TWO {
+        return true;
+    }
+    // The leader may run release 0.2.0. Before it removes a voter, it takes an answer as proof that this one stores entries.
+    matches!(tokio::time::timeout(limit, node.db().durable()).await, Ok(Ok(())))
+}
+
 type Messages = Pin<Box<dyn Stream<Item = Result<RaftMessage, Status>> + Send>>;
 
 #[tonic::async_trait]
@@ -200,11 +214,7 @@ impl RaftApi for RaftService {
         }
         let last = request.last_log_id();
         let answer = self.node.raft().append_entries(request).await.map_err(failed)?;
-        // openraft answers a heartbeat without waiting for the disk. A member whose disk hangs must count as
-        // silent, or it would never lose its vote to a working learner.
-        if answer.is_ok()
-            && self.node.db().unsynced_for() > self.node.config().timings.silence_limit()
-        {
+        if answer.is_ok() && !disk_keeps_up(&self.node).await {
             return Err(Status::unavailable("this node's disk does not complete its writes"));
         }
         Ok(Response::new(to_message(&AppendResponse::of(answer, last))?))

@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 use crate::common::{LIMIT, Lab, Outcome};
 use cluster::host::{Connection, GroupCommit, Host, SyncNow, ThisHost};
 use cluster::{
-    Cluster, Consistency, MembershipError, StoreError, Txn, TxnOutcome, WatchError, WatchEvent,
+    Cluster, ClusterConfig, Consistency, MembershipError, StoreError, Txn, TxnOutcome, WatchError,
+    WatchEvent,
 };
 use futures::StreamExt;
-use proto_types::{NodeId, Revision};
+use proto_types::{Level, NodeId, Revision};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 async fn value(cluster: &Cluster, key: &str) -> Outcome<Option<String>> {
@@ -294,9 +295,14 @@ impl Host for Watched {
 
 /// Three members, and what each one's machine is.
 fn watched() -> Outcome<(Lab, Vec<Arc<Watched>>)> {
+    watched_at(Level::MAX, |_| {})
+}
+
+fn watched_at(level: Level, tune: fn(&mut ClusterConfig)) -> Outcome<(Lab, Vec<Arc<Watched>>)> {
     let hosts: Vec<Arc<Watched>> = (0..3).map(|_| Arc::default()).collect();
     let given = std::cell::RefCell::new(hosts.clone().into_iter());
-    let lab = Lab::with(3, |config| {
+    let lab = Lab::at(level, 3, |config| {
+        tune(config);
         if let Some(host) = given.borrow_mut().next() {
             config.host = host;
         }
@@ -337,6 +343,31 @@ fn a_voter_whose_disk_hangs_becomes_silent() -> Outcome {
     });
     hosts[hung].hangs.store(false, Ordering::SeqCst);
     silent
+}
+
+/// A leader of release 0.2.0 relies on this when it removes a voter.
+#[test]
+fn heartbeats_wait_for_the_disk_until_the_upgrade_is_finished() -> Outcome {
+    // At any level, the answers end after twice this time. That is longer than the test waits.
+    let (lab, hosts) = watched_at(Level(1), |config| config.timings.election_max_ms = 60_000)?;
+    let leader = lab.leader()?;
+    let hang = |hangs| {
+        for follower in [(leader + 1) % 3, (leader + 2) % 3] {
+            hosts[follower].hangs.store(hangs, Ordering::SeqCst);
+        }
+    };
+    hang(true);
+    let unanswered = lab.wait("no follower answers a heartbeat", |lab| {
+        lab.nodes[leader].run(|c| async move {
+            let write = c.txn(Txn::new().put("x", "1"));
+            let _ = tokio::time::timeout(Duration::from_millis(100), write).await;
+            let confirmed = tokio::time::timeout(Duration::from_secs(1), c.confirm_leadership());
+            !matches!(confirmed.await, Ok(Ok(_)))
+        })
+    });
+    hang(false);
+    unanswered?;
+    lab.leader().map(drop)
 }
 
 #[test]
