@@ -394,7 +394,7 @@ impl Cluster {
     pub fn since_earlier_term(&self) -> Option<(u64, Duration)> {
         self.node.since_earlier_term()
     }
-    /// The voters, unless the membership is changing or has changed in `term` or later.
+    /// The voters, unless the membership is joint or has changed in `term` or later.
     #[must_use]
     pub fn voters_since_before(&self, term: u64) -> Option<std::collections::BTreeSet<NodeId>> {
         self.node.voters_since_before(term)

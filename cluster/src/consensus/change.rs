@@ -325,7 +325,7 @@ pub(crate) async fn update_node(
 /// Hands leadership over: to the voter that is asked for, else to the one whose log is furthest, a
 /// witness last; never to one whose log is far behind. Done where `from` does not lead (any more).
 ///
-/// A change of the voters is ended first. Until then the voters before it must agree, too: they may be
+/// A change of the voters is ended first. Until then the voters before it may have to agree: they may be
 /// this node alone, which is about to go perhaps.
 pub(crate) async fn transfer(
     raft: &Raft,

@@ -18,7 +18,7 @@ const ANSWER: Duration = Duration::from_secs(1);
 /// All of them, by id.
 pub(super) fn of(metrics: &Metrics) -> Vec<Member> {
     let membership = metrics.membership_config.membership();
-    // While the voters are changed: those who vote before and after it.
+    // During a joint consensus: those who vote before and after it.
     let sets = membership.get_joint_config();
     membership
         .nodes()

@@ -17,7 +17,7 @@ impl Node {
     /// Resolves when a majority of the voters has answered a greeting; never, where none is there. One whose disk is slow
     /// answers at once, and so do those that elect a leader.
     pub(crate) async fn majority_answers(&self) {
-        // Two sets while voters change, and each needs its majority (joint consensus: the Raft paper, section 6).
+        // A joint consensus has two sets, and each needs its majority (the Raft paper, section 6).
         let sets: Vec<BTreeSet<u64>> = lead::look(&self.raft, |now| {
             now.membership_config.membership().get_joint_config().clone()
         });

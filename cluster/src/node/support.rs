@@ -5,7 +5,8 @@
 //!
 //! A leader also notes a change of the voters. A majority of the new voters must accept that change, so each
 //! of their majorities includes a time after the last renewal that the former voters confirmed alone.
-//! openraft skips the joint consensus only if each new majority overlaps each former one, which gives the same.
+//! openraft skips the joint consensus only if each new majority overlaps each former one, and only after the leader
+//! has committed an entry of its own term. A majority of the former voters noted that entry, which gives the same.
 
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
