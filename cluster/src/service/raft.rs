@@ -150,16 +150,21 @@ fn has_room(node: &Node, request: &AppendRequest) -> bool {
 
 /// openraft answers a heartbeat without waiting for the disk. A member whose disk hangs must count as silent, or it
 /// would never lose its vote to a working learner.
+///
+/// Below level 2 the leader may run release 0.2.0, which takes an answer as proof that this member stores entries. The
+/// answer then waits for the entries that came before it. It asks for no sync of its own, which would slow a slow disk.
 async fn disk_keeps_up(node: &Node) -> bool {
-    let (waited, limit) = (node.db().unsynced_for(), node.config().timings.silence_limit());
-    if waited > limit {
-        return false;
+    let begun = Instant::now();
+    loop {
+        let (waited, oldest) = (begun.elapsed(), node.db().unsynced_for());
+        if oldest > node.config().timings.silence_limit() {
+            return false;
+        }
+        if oldest <= waited || node.machine().level() >= Level::TWO {
+            return true;
+        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
     }
-    if waited.is_zero() || node.machine().level() >= Level::TWO {
-        return true;
-    }
-    // The leader may run release 0.2.0. Before it removes a voter, it takes an answer as proof that this one stores entries.
-    matches!(tokio::time::timeout(limit, node.db().durable()).await, Ok(Ok(())))
 }
 
 type Messages = Pin<Box<dyn Stream<Item = Result<RaftMessage, Status>> + Send>>;

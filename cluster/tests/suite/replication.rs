@@ -345,11 +345,10 @@ fn a_voter_whose_disk_hangs_becomes_silent() -> Outcome {
     silent
 }
 
-/// A leader of release 0.2.0 relies on this when it removes a voter.
-#[test]
-fn heartbeats_wait_for_the_disk_until_the_upgrade_is_finished() -> Outcome {
+/// Waits until heartbeats are or are not `answered`, while both followers have entries that their disks do not store.
+fn heartbeats_with_hung_disks(level: Level, answered: bool) -> Outcome {
     // At any level, the answers end after twice this time. That is longer than the test waits.
-    let (lab, hosts) = watched_at(Level(1), |config| config.timings.election_max_ms = 60_000)?;
+    let (lab, hosts) = watched_at(level, |config| config.timings.election_max_ms = 60_000)?;
     let leader = lab.leader()?;
     let hang = |hangs| {
         for follower in [(leader + 1) % 3, (leader + 2) % 3] {
@@ -357,17 +356,24 @@ fn heartbeats_wait_for_the_disk_until_the_upgrade_is_finished() -> Outcome {
         }
     };
     hang(true);
-    let unanswered = lab.wait("no follower answers a heartbeat", |lab| {
+    let seen = lab.wait(&format!("heartbeats are answered: {answered}"), |lab| {
         lab.nodes[leader].run(|c| async move {
             let write = c.txn(Txn::new().put("x", "1"));
             let _ = tokio::time::timeout(Duration::from_millis(100), write).await;
             let confirmed = tokio::time::timeout(Duration::from_secs(1), c.confirm_leadership());
-            !matches!(confirmed.await, Ok(Ok(_)))
+            matches!(confirmed.await, Ok(Ok(_))) == answered
         })
     });
     hang(false);
-    unanswered?;
+    seen?;
     lab.leader().map(drop)
+}
+
+/// A leader of release 0.2.0 relies on this when it removes a voter.
+#[test]
+fn heartbeats_wait_for_the_disk_until_the_upgrade_is_finished() -> Outcome {
+    heartbeats_with_hung_disks(Level(1), false)?;
+    heartbeats_with_hung_disks(Level::TWO, true)
 }
 
 #[test]
