@@ -72,6 +72,16 @@ fn a_node_that_hears_nobody_and_comes_back_disturbs_nobody() -> Outcome {
     Ok(())
 }
 
+/// Waits until a new leader can transfer again. Two votes elect it, so the third node may learn of it later, and it
+/// knows nothing of its followers' logs before they acknowledge an entry.
+fn settle(lab: &Lab, leader: NodeId) -> Outcome {
+    for (place, node) in lab.nodes.iter().enumerate() {
+        lab.wait("it knows the leader", |_| Ok(node.cluster()?.leader() == Some(leader)))?;
+        assert!(put(lab, place, "settled")?);
+    }
+    Ok(())
+}
+
 #[test]
 fn leadership_moves_on_request_and_before_a_planned_end() -> Outcome {
     let mut lab = Lab::new(3)?;
@@ -84,9 +94,11 @@ fn leadership_moves_on_request_and_before_a_planned_end() -> Outcome {
     assert_eq!(lab.leader()?, to);
     // Asked of a follower, to whoever fits.
     let third = (leader + 2) % 3;
+    settle(&lab, id)?;
     let moved =
         lab.nodes[third].run(|c: Cluster| async move { c.transfer_leader(None).await })??;
     assert_ne!(moved, id);
+    settle(&lab, moved)?;
     let nobody = NodeId(9);
     let refused = lab.nodes[third]
         .run(move |c: Cluster| async move { c.transfer_leader(Some(nobody)).await })?;
@@ -97,11 +109,11 @@ fn leadership_moves_on_request_and_before_a_planned_end() -> Outcome {
     let gone = lab.nodes[leader].cluster()?.node_id();
     let term = lab.nodes[leader].cluster()?.term();
     lab.nodes[leader].stop();
-    for place in (0..3).filter(|place| *place != leader) {
-        let cluster = lab.nodes[place].cluster()?;
-        assert_eq!(cluster.term(), term + 1);
-        assert!(cluster.leader().is_some_and(|id| id != gone), "{:?}", cluster.leader());
-    }
+    let rest = [lab.nodes[(leader + 1) % 3].cluster()?, lab.nodes[(leader + 2) % 3].cluster()?];
+    let heir = rest.iter().find_map(|cluster| cluster.leader().filter(|id| *id != gone));
+    assert!(heir.is_some(), "no node has taken over");
+    lab.wait("both know the leader", |_| Ok(rest.iter().all(|cluster| cluster.leader() == heir)))?;
+    assert_eq!(rest.map(|cluster| cluster.term()), [term + 1; 2]);
     Ok(())
 }
 
