@@ -237,9 +237,10 @@ class Guest(Client):
         super().__init__(kernel(self.node), nic["mac"])
         self._splice()
         self.ip(f"link set eth0 mtu {self.network['mtu']}")
-        for address, suffix in [(self.ip4, ""), (self.ip6, "6")]:
+        # Even with accept_dad=0, an IPv6 address without `nodad` cannot be bound until a kernel worker has run.
+        for address, suffix, flags in [(self.ip4, "", ""), (self.ip6, "6", "nodad")]:
             if address:
-                self.ip(f"address add {address}/{self.network['subnet' + suffix].split('/')[1]} dev eth0",
+                self.ip(f"address add {address}/{self.network['subnet' + suffix].split('/')[1]} dev eth0 {flags}",
                         f"route add default via {self.network['gateway' + suffix]} metric 1")
 
     @classmethod
