@@ -312,6 +312,7 @@ def test_drift_is_repaired(web, db, damage, tmp_path):
         return sorted(line for line in listed if not re.search(r":[0-9a-f]{2} .*(limit rate|ct count) over", line))
     wait("only this network is left", lambda: len(node.links("vxlan")) == 1 and "10.30." not in "".join(rules()))
     wait("no table names another bridge", lambda: set(re.findall("hfo[0-9]+", "".join(rules()))) == {bridge})
+    wait("no table names a deleted VM", lambda: set(re.findall("hftap[0-9]+", "".join(rules()))) == {web.tap})
     [tunnel], before = node.links("vxlan"), rules()
     node.run(*DAMAGE[damage].format(tunnel=tunnel, bridge=bridge).split())
     wait("the rules are back", lambda: rules() == before)
