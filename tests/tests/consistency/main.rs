@@ -42,7 +42,7 @@ use simulation::{Run, Setup, run};
 /// 7: after all machines lost power the former leader went on in its term and confirmed reads at an
 /// index below what it had acknowledged.
 ///
-/// 389: a member that was away while the log was cut off never caught up (`cluster/src/consensus/stuck.rs`).
+/// 389: a member that was away while the log was cut off never caught up.
 ///
 /// 839: a leader whose disk had room again went on to refuse writes as if it were full.
 ///
