@@ -8,18 +8,19 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use proto::v1::peer_client::PeerClient;
 use proto::v1::{HeartbeatRequest, HeartbeatResponse};
-use tokio::task::JoinSet;
 use tonic::Status;
 
-use super::link::LeaderLink;
+use super::link::Links;
 use crate::node::Node;
 
 /// Sends one heartbeat, and waits for the answer.
 pub(super) async fn ask_leader(
     node: &Node,
-    link: &LeaderLink,
+    links: &Links,
     sequence: u64,
 ) -> Result<HeartbeatResponse, Status> {
     let leader = node.cluster().latest_leader();
@@ -44,12 +45,14 @@ pub(super) async fn ask_leader(
     };
     if leader == node.id {
         let patience = Duration::from_millis(timing.heartbeat_interval_ms());
-        return ask_here(node, request, patience).await;
+        return ask_here(node, links, request, patience).await;
     }
-    let channel = link.to(leader, Instant::now(), || node.cluster().own_peer_channel(leader));
+    links.close_others();
+    let dial = || node.cluster().own_peer_channel(leader);
+    let channel = links.leader.to(leader, Instant::now(), dial);
     let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
     let answer = PeerClient::new(channel).heartbeat(request).await;
-    link.answered();
+    links.leader.answered();
     Ok(answer?.into_inner())
 }
 
@@ -57,30 +60,36 @@ pub(super) async fn ask_leader(
 /// it does.
 async fn ask_here(
     node: &Node,
+    links: &Links,
     request: HeartbeatRequest,
     patience: Duration,
 ) -> Result<HeartbeatResponse, Status> {
     let own = node.leader.heartbeat(node, node.id, request.clone());
     tokio::pin!(own);
     if let Ok(answer) = tokio::time::timeout(patience, &mut own).await {
-        return answer;
+        return answer.inspect(|_| links.close_others());
     }
     tokio::select! {
         answer = &mut own => answer,
-        Some(answer) = ask_others(node, &request) => Ok(answer),
+        Some(answer) = ask_others(node, links, &request) => Ok(answer),
     }
 }
 
 /// Asks all others that may lead by now. Who does not, refuses.
-async fn ask_others(node: &Node, request: &HeartbeatRequest) -> Option<HeartbeatResponse> {
-    let mut answers = JoinSet::new();
+async fn ask_others(
+    node: &Node,
+    links: &Links,
+    request: &HeartbeatRequest,
+) -> Option<HeartbeatResponse> {
     let others = node.cluster().members().into_iter().filter(|m| m.voter && m.node_id != node.id);
+    let mut answers = FuturesUnordered::new();
     for other in others {
-        let Ok(channel) = node.cluster().own_peer_channel(other.node_id) else { continue };
-        let request = request.clone();
-        answers.spawn(async move { PeerClient::new(channel).heartbeat(request).await });
+        let (voter, request) = (other.node_id, request.clone());
+        let dial = move || node.cluster().own_peer_channel(voter);
+        let ask = |channel| async move { PeerClient::new(channel).heartbeat(request).await };
+        answers.push(links.ask_other(voter, dial, ask));
     }
-    while let Some(answer) = answers.join_next().await {
+    while let Some(answer) = answers.next().await {
         if let Ok(Ok(answer)) = answer {
             return Some(answer.into_inner());
         }

@@ -17,7 +17,7 @@ use super::ask::ask_leader;
 use super::awake::keep_awake;
 use super::expiry::Expiry;
 use super::guard::{Allowed, Guard, Source};
-use super::link::LeaderLink;
+use super::link::Links;
 use super::takeover::Takeover;
 use crate::host::clock::boottime_ns;
 use crate::host::telemetry::LastFailure;
@@ -45,7 +45,7 @@ pub(super) struct Beat {
     /// Set while this node cleans up after it was fenced.
     cleaning: Arc<AtomicBool>,
     memory: Arc<LeaseFile>,
-    link: Arc<LeaderLink>,
+    links: Arc<Links>,
     /// What the leader refuses this node a lease for.
     refused: Arc<Mutex<LastFailure>>,
     takeover: Arc<Takeover>,
@@ -67,7 +67,7 @@ impl Beat {
             had_lease: Arc::default(),
             cleaning: Arc::default(),
             memory,
-            link: Arc::new(LeaderLink::new(Duration::from_millis(beat_ms))),
+            links: Arc::new(Links::new(Duration::from_millis(beat_ms))),
             refused: Arc::default(),
             takeover: Arc::default(),
         }
@@ -168,12 +168,12 @@ impl Beat {
         let had_lease = self.had_lease.clone();
         let cleaning = self.cleaning.clone();
         let memory = self.memory.clone();
-        let link = self.link.clone();
+        let links = self.links.clone();
         let refused = self.refused.clone();
         let takeover = self.takeover.clone();
         tokio::spawn(async move {
             let sequence = node.lease.begin_heartbeat();
-            let answer = tokio::time::timeout(limit, ask_leader(&node, &link, sequence)).await;
+            let answer = tokio::time::timeout(limit, ask_leader(&node, &links, sequence)).await;
             match answer {
                 Ok(Ok(answer)) if answer.sequence != sequence => {
                     tracing::warn!(
@@ -227,10 +227,10 @@ pub async fn take_leave(node: &Node) {
     const LIMIT: Duration = Duration::from_secs(1);
     const PAUSE: Duration = Duration::from_millis(50);
     node.ends.store(true, Ordering::Release);
-    let link = LeaderLink::new(LIMIT);
+    let links = Links::new(LIMIT);
     let say = async {
         // Leadership may just have been handed over.
-        while ask_leader(node, &link, node.lease.begin_heartbeat()).await.is_err() {
+        while ask_leader(node, &links, node.lease.begin_heartbeat()).await.is_err() {
             tokio::time::sleep(PAUSE).await;
         }
     };

@@ -6,7 +6,8 @@
 //! heartbeats is left for a new one. One is dialled in that time at most: a leader that is merely slow is
 //! not given more to do by each heartbeat.
 
-use std::sync::{Mutex, PoisonError};
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use proto::NodeId;
@@ -14,6 +15,48 @@ use tonic::transport::Channel;
 
 /// A connection has this long at least: its handshake takes time, too.
 const PATIENCE_LEAST: Duration = Duration::from_secs(1);
+
+/// All connections of a node's heartbeats.
+#[derive(Debug)]
+pub(super) struct Links<C = Channel> {
+    pub(super) leader: LeaderLink<C>,
+    /// To other voters, with no request pending.
+    idle: Mutex<HashMap<NodeId, C>>,
+}
+
+impl<C: Clone> Links<C> {
+    /// Of a node that sends a heartbeat each `beat`.
+    pub(super) fn new(beat: Duration) -> Self {
+        Self { leader: LeaderLink::new(beat), idle: Mutex::default() }
+    }
+
+    /// Asks a voter that may have replaced this node as the leader.
+    ///
+    /// A connection whose request has ended is used again. A handshake with each voter for each heartbeat, at
+    /// real-time priority, leaves a slow new leader no time for Raft's own handshakes, so it never gets its quorum.
+    /// A silent voter is dialled each time, so that the end of an outage is noticed at once.
+    pub(super) async fn ask_other<E, F: Future>(
+        &self,
+        voter: NodeId,
+        dial: impl FnOnce() -> Result<C, E>,
+        ask: impl FnOnce(C) -> F,
+    ) -> Result<F::Output, E> {
+        let idle = self.idle().remove(&voter);
+        let channel = idle.map_or_else(dial, Ok)?;
+        let answer = ask(channel.clone()).await;
+        self.idle().insert(voter, channel);
+        Ok(answer)
+    }
+
+    /// Closes the connections to other voters, once this node knows who leads.
+    pub(super) fn close_others(&self) {
+        self.idle().clear();
+    }
+
+    fn idle(&self) -> MutexGuard<'_, HashMap<NodeId, C>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct LeaderLink<C = Channel> {
@@ -30,8 +73,7 @@ struct Open<C> {
 }
 
 impl<C: Clone> LeaderLink<C> {
-    /// Of a node that sends a heartbeat each `beat`.
-    pub(super) fn new(beat: Duration) -> Self {
+    fn new(beat: Duration) -> Self {
         Self { patience: PATIENCE_LEAST.max(2 * beat), open: Mutex::new(None) }
     }
 
@@ -65,6 +107,8 @@ impl<C: Clone> LeaderLink<C> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
 
     #[test]
@@ -87,5 +131,32 @@ mod tests {
         link.answered();
         assert_eq!(send(1, 100), 3, "it is well");
         assert_eq!(send(2, 101), 4, "another node leads");
+    }
+
+    #[test]
+    fn a_leader_without_a_quorum_dials_only_silent_voters_again() {
+        let links = Links::<u32>::new(Duration::from_secs(1));
+        let mut dialled = 0;
+        let mut send = |voter: u64, answers: bool| {
+            let mut used = 0;
+            let dial = || {
+                dialled += 1;
+                Ok::<_, ()>(dialled)
+            };
+            let ask = |channel| {
+                used = channel;
+                futures::future::poll_fn(move |_| {
+                    if answers { std::task::Poll::Ready(()) } else { std::task::Poll::Pending }
+                })
+            };
+            let answer = links.ask_other(NodeId(voter), dial, ask).now_or_never();
+            assert_eq!(answer.is_some(), answers);
+            used
+        };
+        let used = [(); 3].map(|()| [send(1, true), send(2, false)]);
+        assert_eq!(used, [[1, 2], [1, 3], [1, 4]]);
+        assert_eq!([send(1, false), send(1, true)], [1, 5], "it falls silent");
+        links.close_others();
+        assert_eq!(send(1, true), 6);
     }
 }
