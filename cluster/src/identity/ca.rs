@@ -1,4 +1,4 @@
-//! The certificate authority: one ECDSA P-256 key per cluster, made at `init`.
+//! The certificate authority: one ECDSA key per cluster, made at `init`.
 
 use std::time::Duration;
 

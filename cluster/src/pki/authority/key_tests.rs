@@ -89,7 +89,7 @@ async fn the_cas_clear_key_is_in_no_file_and_no_backup() -> Outcome {
         let clear = STANDARD.encode(ca.key_bytes());
         for (what, bytes) in [
             ("DER", ca.key_bytes()),
-            // The secret number itself: bytes 36 to 68 of a P-256 key in PKCS #8.
+            // In PKCS #8, bytes 36 to 68 lie within the secret number of a P-256 or P-384 key.
             ("number", &ca.key_bytes()[36..68]),
             ("PEM", &clear.as_bytes()[..64]),
             ("PEM", &clear.as_bytes()[64..128]),

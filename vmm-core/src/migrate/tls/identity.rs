@@ -67,7 +67,7 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// Makes a new ECDSA P-256 key and its self-signed certificate.
+    /// Makes a new ECDSA key and its self-signed certificate.
     ///
     /// # Errors
     /// [`StreamError::Tls`] if the host has no randomness to give.
