@@ -22,16 +22,18 @@ fn nodes(machines: &Machines) -> ListNodesResponse {
 fn every_node_shows_the_usage_of_the_others() {
     let Some(machines) = Machines::up() else { return };
     wait("n3 leads", || machines.ctl("cluster transfer-leader n3").exit == Some(0));
+    // A new leader takes requests only after its TLS handshakes, which last seconds on an emulated CPU.
+    machines.wait_online();
+    wait("all nodes have reported", || {
+        let has_worked = |it: ResourceUsage| it.cpu_time_ms > 0 && it.memory_used_bytes > 0;
+        nodes(&machines).nodes.iter().all(|node| node.usage.is_some_and(has_worked))
+    });
     machines.start("web", "n2", "");
     wait("the VM has an uptime", || {
         listed_usage(&machines, "web").is_some_and(|it| it.uptime_s > 0)
     });
     let used_bytes = machines.vm("web").usage.unwrap().memory_used_bytes;
     assert!(((1 << 20)..(112 << 20)).contains(&used_bytes), "{used_bytes}");
-    wait("all nodes have reported", || {
-        let has_worked = |it: ResourceUsage| it.cpu_time_ms > 0 && it.memory_used_bytes > 0;
-        nodes(&machines).nodes.iter().all(|node| node.usage.is_some_and(has_worked))
-    });
 
     let top = machines.ctl("top -o json").json();
     assert_eq!(top["vms"][0]["node"], "n2", "{top}");
