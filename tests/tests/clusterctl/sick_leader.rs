@@ -32,6 +32,14 @@ impl Site {
             let members = status["members"].as_array().unwrap();
             members.iter().all(|member| member["member"]["voter"] == true)
         });
+        // A new leader takes requests only after its TLS handshakes, which last seconds on an emulated CPU.
+        machines.wait_online();
+        wait("all nodes have reported", || {
+            let listed = machines.ctl("node list -o json");
+            let has_usage = |node: &serde_json::Value| node["usage"].is_object();
+            listed.exit == Some(0)
+                && listed.json()["nodes"].as_array().unwrap().iter().all(has_usage)
+        });
         for node in ["n1", "n2", "n3"] {
             machines.start(&format!("on-{node}"), node, "");
         }
