@@ -2,9 +2,9 @@
 //! kernel NFS server at its defaults. Each test boots one site and plays its scenarios
 //! there. `HOLDFAST_SCENARIOS` selects scenarios by parts of their names.
 
+mod cached_names;
 mod conformance;
 mod delegations;
-mod deleted_images;
 mod failover;
 mod growing;
 mod lab_install;
@@ -29,7 +29,8 @@ use tests::lab::{LEASE_MS, Options};
 fn smoke() -> anyhow::Result<()> {
     let mut site = Site::boot_one_member(Release::oldest_usable(), 3 * LEASE_MS)?;
     let mut vm = site.start(Pool::Nfs, site::ha("web"), 1)?;
-    deleted_images::name_is_free(&site)?;
+    cached_names::deleted_image_is_gone(&site)?;
+    cached_names::new_image_is_found(&site)?;
     conformance::smoke::run(&site, &vm)?;
     // An emulated guest would take CPU time from the new members.
     site.lab.ctl(1, &["vm", "pause", vm.name()])?;

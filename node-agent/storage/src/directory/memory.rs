@@ -8,7 +8,7 @@ use vmm_core::saved::MEMORY_FILES;
 
 use super::Directory;
 use super::snapshot::free_bytes;
-use super::unfinished::{Unfinished, snapshot_path};
+use super::unfinished::{Unfinished, refreshed_snapshot_path};
 use crate::StorageError;
 use crate::driver::Sequel;
 
@@ -53,7 +53,7 @@ pub(super) fn begin(
 }
 
 pub(super) fn files(pool: &Directory, name: &str, tag: &str) -> Result<Vec<PathBuf>, StorageError> {
-    let existing = |tag: String| match snapshot_path(pool, name, &tag) {
+    let existing = |tag: String| match refreshed_snapshot_path(pool, name, &tag) {
         path if path.is_file() => Ok(path),
         path => Err(StorageError::MissingImage { image: pool.reference(name), path }),
     };

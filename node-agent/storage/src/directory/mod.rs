@@ -199,11 +199,9 @@ impl Directory {
         ImageInfo::look(&self.path, name)
     }
 
-    /// The metadata of a file in the folder. An NFS client caches the name of a file that another
-    /// node has deleted, until opening the folder makes it ask the server.
+    /// The metadata of a file in the folder, also if another node has just created or deleted it.
     fn look_up(&self, path: &Path) -> std::io::Result<fs::Metadata> {
-        fs::symlink_metadata(path)?;
-        drop(File::open(&self.path));
+        refresh_names(&self.path);
         fs::symlink_metadata(path)
     }
 
@@ -248,6 +246,11 @@ fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
 /// writing outlasts the close and a rename, and would block even readers if this node died.
 fn write_new_file(path: &Path, content: &[u8]) -> std::io::Result<()> {
     open_undelegated(File::options().write(true).create_new(true), path)?.write_all(content)
+}
+
+/// An NFS client caches which names exist, until opening the folder makes it ask the server.
+fn refresh_names(folder: &Path) {
+    drop(File::open(folder));
 }
 
 /// Makes the names in a folder durable.

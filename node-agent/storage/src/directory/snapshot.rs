@@ -16,7 +16,7 @@ use nix::sys::statvfs::fstatvfs;
 use nix::unistd::Whence;
 use vmm_core::virtio::{Image, open_undelegated};
 
-use super::unfinished::{Unfinished, hidden, snapshot_path};
+use super::unfinished::{Unfinished, hidden, refreshed_snapshot_path};
 use super::{Directory, Import, MemoryCopy, memory, open_file, sparse};
 use crate::block::Room;
 use crate::driver::{OpenDisk, Restore, Sequel, Snapshots, Volumes};
@@ -98,7 +98,7 @@ impl Snapshots for Directory {
     }
 
     fn begin_restore(&self, name: &str, tag: &str) -> Result<DiskRestore, StorageError> {
-        let (from, path) = (snapshot_path(self, name, tag), self.existing(name)?);
+        let (from, path) = (refreshed_snapshot_path(self, name, tag), self.existing(name)?);
         let copy = open_file(&from).map_err(|error| missing(error, self, name, &from))?;
         let size_bytes = copy.metadata().map_err(StorageError::io("reading", &from))?.len();
         let disk = open_undelegated(OpenOptions::new().read(true).write(true), &path);
@@ -114,7 +114,7 @@ impl Snapshots for Directory {
     }
 
     fn delete_copy(&self, name: &str, tag: &str) -> Result<(), StorageError> {
-        let path = snapshot_path(self, name, tag);
+        let path = refreshed_snapshot_path(self, name, tag);
         [hidden(&path), path].into_iter().try_for_each(|path| match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(StorageError::io("deleting", path)(error))

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use vmm_core::virtio::open_undelegated;
 
-use super::{Directory, sync_folder};
+use super::{Directory, refresh_names, sync_folder};
 use crate::StorageError;
 
 /// In each pool: where snapshots are.
@@ -18,7 +18,14 @@ pub(super) fn snapshot_path(pool: &Directory, image: &str, tag: &str) -> PathBuf
     pool.folder().join(snapshot_file(image, tag))
 }
 
-/// The same, relative to the pool's directory.
+/// As [`snapshot_path`], for a file that another node may have just written.
+pub(super) fn refreshed_snapshot_path(pool: &Directory, image: &str, tag: &str) -> PathBuf {
+    refresh_names(pool.folder());
+    refresh_names(&pool.folder().join(FOLDER));
+    snapshot_path(pool, image, tag)
+}
+
+/// As [`snapshot_path`], relative to the pool's directory.
 pub(crate) fn snapshot_file(image: &str, tag: &str) -> String {
     format!("{FOLDER}/{image}@{tag}")
 }

@@ -134,13 +134,18 @@ impl From<TaskError> for Stopped {
     }
 }
 
-/// Records the originals for deletion after the commit. A file's identity changes with each write,
-/// so the guest must have stopped writing to it.
-async fn record_originals(vms: &Vms, op: &Operation, work: &Move) -> Result<(), TaskError> {
+/// Records the originals of `targets` for deletion after the commit. A file's identity changes with
+/// each write, so the guest must have stopped writing to it.
+async fn record_originals(
+    vms: &Vms,
+    op: &Operation,
+    work: &Move,
+    targets: &[Arc<Target>],
+) -> Result<(), TaskError> {
     if work.delete_source {
         let (pools, mut originals) = (vms.store.open_pools(Consistency::Stale).await?, Vec::new());
-        for (image, _) in work.plan.images() {
-            originals.extend(cleanup::old(&pools, &image).await?);
+        for target in targets {
+            originals.extend(cleanup::old(&pools, &target.moved.from_image).await?);
         }
         op.afterwards("switching", originals).await?;
     }
@@ -157,7 +162,7 @@ async fn move_stopped(
     create(vms, op, work, targets).await?;
     work.wait_in_sync(vms, op.task(), targets).await?;
     copy::copy_stopped(vms, op.task(), &work.subject, targets).await?;
-    record_originals(vms, op, work).await?;
+    record_originals(vms, op, work, targets).await?;
     commit(vms, op, work, targets).await?;
     op.committed().await;
     Ok(())
@@ -181,7 +186,7 @@ async fn move_running(
         parse_image(&work.plan.from.image).is_ok_and(|(pool, _)| pools.block(&pool).is_some());
     if is_volume {
         // Not while the VM is paused: it runs the storage's programs.
-        record_originals(vms, op, work).await?;
+        record_originals(vms, op, work, targets).await?;
     }
     let request = MoveDisksRequest {
         id: op.id().to_string(),
@@ -199,7 +204,8 @@ async fn move_running(
     });
     let (moved, _job) = match live::copy(vms, vm, &request, watcher).await {
         Ok(job) => {
-            let recorded = if is_volume { Ok(()) } else { record_originals(vms, op, work).await };
+            let recorded =
+                if is_volume { Ok(()) } else { record_originals(vms, op, work, targets).await };
             match recorded {
                 Ok(()) => (commit(vms, op, work, targets).await, Some(job)),
                 Err(error) => (Err(error.into()), Some(job)),
